@@ -45,7 +45,6 @@ pub mod table;
 pub mod taints;
 pub mod time;
 pub mod types;
-pub mod url;
 pub mod validate;
 pub mod version;
 

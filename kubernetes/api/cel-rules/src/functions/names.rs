@@ -77,7 +77,7 @@ fn format_errors(format: &str, text: &str) -> Vec<String> {
         "byte" => of("byte", "invalid base64"),
         "date" => of("date", "invalid date"),
         "datetime" => of("datetime", "invalid datetime"),
-        _ => schema::url::validate_request_uri(text).err().iter().map(ToString::to_string).collect(),
+        _ => go_url::validate_request_uri(text).err().iter().map(ToString::to_string).collect(),
     }
 }
 

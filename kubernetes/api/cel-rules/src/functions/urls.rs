@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use go_url::{Url, validate_escapes, validate_request_uri};
 use percent_encoding::percent_decode_str;
-use schema::url::{Url, validate_escapes, validate_request_uri};
 
 use crate::failure::Failure;
 use crate::value::{Result, Val};
@@ -12,7 +12,7 @@ use crate::value::{Result, Val};
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     Some(match (name, args) {
         ("isURL", [Val::Text(text)]) => Ok(Val::Bool(validate_request_uri(text).is_ok())),
-        ("url", [Val::Text(text)]) => match Url::parse(text) {
+        ("url", [Val::Text(text)]) => match validate_request_uri(text).and_then(|()| Url::parse(text)) {
             Ok(_) => Ok(Val::Url(Rc::from(&**text))),
             Err(reason) => Err(Failure::new(format!("URL parse error during conversion from string: {reason}"))),
         },

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use regex::Regex;
 
-use crate::{formats, ip, url};
+use crate::{formats, ip};
 
 /// Like Go's decoder, this one accepts non-zero trailing bits.
 const BASE64: GeneralPurpose =
@@ -24,7 +24,7 @@ impl Format {
             "datetime" => date_time,
             "date" => date,
             "duration" => |text| parse_duration_format(text).is_some(),
-            "uri" => |text| url::validate_request_uri(text).is_ok(),
+            "uri" => |text| go_url::validate_request_uri(text).is_ok(),
             "email" => email,
             "hostname" => hostname,
             "ipv4" => |text| text.contains('.') && ip::parse(text).is_some(),

@@ -1,8 +1,12 @@
-//! Parses URLs as Go's `net/url` does. Nothing is normalized, so `:443` and `/../` are kept.
+//! Parses URLs as Go's `net/url` does. Nothing is normalized, so `:443` and `/../` are kept. The crate `url`
+//! follows browsers instead.
 
 use std::net::Ipv6Addr;
 
-use crate::go_format::quote;
+use go_strconv::quote;
+
+/// What a host may contain beside letters, digits and characters beyond ASCII.
+const HOST_MARKS: &str = "-._~!$&'()*+,;=:[]<>\"%";
 
 /// Why a URL is invalid. The messages are those of Go's `net/url`.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -15,6 +19,8 @@ pub enum UrlError {
     ControlCharacter,
     #[error("invalid URI for request")]
     RequestUri,
+    #[error("first path segment in URL cannot contain colon")]
+    ColonInFirstSegment,
     #[error("missing ']' in host")]
     UnclosedBracket,
     #[error("invalid IP-literal")]
@@ -39,6 +45,7 @@ pub struct ParseError {
     pub reason: UrlError,
 }
 
+/// The parts of a URL as they are written, with their escapes.
 #[derive(Default)]
 pub struct Url<'t> {
     pub scheme: &'t str,
@@ -57,9 +64,8 @@ pub fn validate_request_uri(text: &str) -> Result<(), ParseError> {
 }
 
 impl<'t> Url<'t> {
-    /// Parses a URL that passes [`validate_request_uri`], dropping its fragment.
+    /// Parses an absolute or relative URL like Go's `Parse`, and drops its fragment.
     pub fn parse(text: &'t str) -> Result<Url<'t>, ParseError> {
-        validate_request_uri(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         validate_escapes(fragment, |_| true)
             .and(Url::cut(rest, false))
@@ -68,7 +74,7 @@ impl<'t> Url<'t> {
 
     fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, UrlError> {
         match text {
-            "" => return Err(UrlError::Empty),
+            "" if is_request => return Err(UrlError::Empty),
             "*" => return Ok(Url { path: text, ..Url::default() }),
             _ if text.starts_with(':') => return Err(UrlError::MissingScheme),
             _ if text.contains(|letter: char| letter.is_ascii_control()) => {
@@ -88,8 +94,13 @@ impl<'t> Url<'t> {
                 url.take_authority(authority)?;
             }
             _ if rest.starts_with('/') => {}
-            _ if scheme.is_empty() => return Err(UrlError::RequestUri),
-            _ => url.path = "",
+            // An opaque URL, such as `mailto:a@b`.
+            _ if !scheme.is_empty() => url.path = "",
+            _ if is_request => return Err(UrlError::RequestUri),
+            _ if rest.split('/').next().is_some_and(|first| first.contains(':')) => {
+                return Err(UrlError::ColonInFirstSegment);
+            }
+            _ => {}
         }
         validate_escapes(url.path, |_| true).map(|()| url)
     }
@@ -109,20 +120,32 @@ impl<'t> Url<'t> {
         if digits.is_none() && !port.is_empty() {
             return Err(UrlError::Port(port.to_string()));
         }
-        validate_escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
-        if let Some(letter) = other_than(&name.replace(|c: char| !c.is_ascii(), ""), "-._~!$&'()*+,;=:[]<>\"%") {
-            return Err(UrlError::HostCharacter(letter.to_string()));
-        }
-        let address = name.split("%25").next().unwrap_or(name);
-        if host.starts_with('[') && address.parse::<Ipv6Addr>().is_err() {
-            return Err(UrlError::Address(name.to_string()));
-        }
+        validate_host_name(name, host.starts_with('['))?;
         if other_than(user, "-._:~!$&'()*+,;=%@").is_some() {
             return Err(UrlError::UserInfo);
         }
-        (self.host, self.name, self.port) = (host, name, digits.unwrap_or(""));
+        self.host = host;
+        self.name = name;
+        self.port = digits.unwrap_or("");
         validate_escapes(user, |_| true)
     }
+}
+
+/// A name that was in brackets is an IPv6 address, which `%25` and a zone may follow.
+fn validate_host_name(name: &str, is_bracketed: bool) -> Result<(), UrlError> {
+    let (address, zone) = name.split_once("%25").filter(|_| is_bracketed).unzip();
+    let address = address.unwrap_or(name);
+    validate_escapes(address, |byte| byte == b'%' || !byte.is_ascii())?;
+    let is_allowed_in_zone =
+        |byte: u8| byte.is_ascii_alphanumeric() || byte == b' ' || HOST_MARKS.as_bytes().contains(&byte);
+    validate_escapes(zone.unwrap_or(""), is_allowed_in_zone)?;
+    if let Some(letter) = other_than(&name.replace(|c: char| !c.is_ascii(), ""), HOST_MARKS) {
+        return Err(UrlError::HostCharacter(letter.to_string()));
+    }
+    if is_bracketed && (address.parse::<Ipv6Addr>().is_err() || zone == Some("")) {
+        return Err(UrlError::Address(name.to_string()));
+    }
+    Ok(())
 }
 
 /// Returns the first character that is neither ASCII alphanumeric nor in `marks`.
@@ -140,4 +163,41 @@ pub fn validate_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_are_kept_as_written() {
+        let url = Url::parse("HTTPS://user@[fe80::1%25eth0]:443/a/../%41?b=c#d").unwrap();
+        let parts = [url.scheme, url.host, url.name, url.port, url.path, url.query];
+        assert_eq!(parts, ["HTTPS", "[fe80::1%25eth0]:443", "fe80::1%25eth0", "443", "/a/../%41", "b=c"]);
+    }
+
+    #[test]
+    fn only_a_request_must_be_absolute() {
+        for (text, reason) in [("", UrlError::Empty), ("a/b:c", UrlError::RequestUri)] {
+            assert_eq!(Url::parse(text).unwrap().path, text);
+            assert_eq!(validate_request_uri(text).unwrap_err().reason, reason);
+        }
+        assert_eq!(Url::parse("//a/b").unwrap().host, "a");
+        assert_eq!(Url::parse("///a").unwrap().host, "");
+    }
+
+    #[test]
+    fn invalid_urls_are_refused_with_their_reason() {
+        let cases = [
+            ("1a:b", UrlError::ColonInFirstSegment),
+            ("http://a:1:2", UrlError::Port(":1:2".into())),
+            ("http://%41", UrlError::Escape("%41".into())),
+            ("http://[::1%25%2f]", UrlError::Escape("%2f".into())),
+            ("http://[::1%25]", UrlError::Address("::1%25".into())),
+            ("http://a#%z", UrlError::Escape("%z".into())),
+        ];
+        for (text, reason) in cases {
+            assert_eq!(Url::parse(text).err(), Some(ParseError { url: text.into(), reason }));
+        }
+    }
 }
