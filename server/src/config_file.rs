@@ -24,7 +24,7 @@ use crate::flags::{self, FlagError, Flags};
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("open {path}: {error}")]
-    Open { path: String, error: std::io::Error },
+    Open { path: String, error: host::text::ReadError },
     #[error("error converting YAML to JSON: {0}")]
     Yaml(String),
     #[error("error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go {target}")]
@@ -250,7 +250,7 @@ const SECTIONS: &[Section] = &[
 
 /// Reads the file into what the same flags would give. It replaces the `given` ones.
 pub fn read(path: &str, given: &Flags) -> Result<Flags, FileError> {
-    let text = std::fs::read_to_string(path).map_err(|error| FileError::Open { path: path.into(), error })?;
+    let text = host::text::read(path.as_ref()).map_err(|error| FileError::Open { path: path.into(), error })?;
     let flags = parse(&text)?;
     restrictions::check_replaced(given, &flags)?;
     Ok(flags)
@@ -409,6 +409,18 @@ mod tests {
 
     fn refusal(text: &str) -> String {
         parse(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_file_with_a_byte_order_mark_is_read_in_its_encoding() {
+        let text = "\u{feff}name: sésame\r\nsnapshot-count: 7\r\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(bytes));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            std::fs::write(&file, bytes).unwrap();
+            let flags = read(file.path().to_str().unwrap(), &Flags::default()).unwrap();
+            assert_eq!([flags.get("name"), flags.get("snapshot-count")], ["sésame", "7"]);
+        }
     }
 
     #[test]
