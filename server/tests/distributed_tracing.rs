@@ -42,10 +42,6 @@ fn attribute(attributes: &[KeyValue], key: &str) -> Option<Value> {
     attributes.iter().find(|attribute| attribute.key == key)?.value.clone()?.value
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn in_trace<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("traceparent", format!("00-{TRACE}-{PARENT}-01").parse().unwrap());
@@ -119,8 +115,8 @@ async fn a_call_is_a_span_of_the_trace_that_it_names() {
     let names: Vec<&str> = spans.iter().map(|span| span.name.as_str()).collect();
     assert_eq!(names, ["put", "etcdserverpb.KV/Put"]);
     let call = &spans[1];
-    assert_eq!(hex(&call.trace_id), TRACE);
-    assert_eq!(hex(&call.parent_span_id), PARENT);
+    assert_eq!(hex::encode(&call.trace_id), TRACE);
+    assert_eq!(hex::encode(&call.parent_span_id), PARENT);
     assert_eq!(attribute(&call.attributes, "rpc.method"), Some(Value::StringValue("Put".into())));
     assert_eq!(attribute(&call.attributes, "rpc.grpc.status_code"), Some(Value::IntValue(0)));
 }

@@ -174,7 +174,7 @@ impl Db {
 
     /// Damage in the record at `key` of a column family.
     pub fn damaged(&self, family: &str, key: &[u8], detail: impl std::fmt::Display) -> StorageError {
-        let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+        let key = hex::encode(key);
         StorageError::damaged(self.path(), format!("column family {family}, key {key}: {detail}"))
     }
 

@@ -38,7 +38,7 @@ impl Progress {
     }
 
     pub fn copying(&self, revision: i64, up_to: &[u8]) -> Progress {
-        Progress { revision, copied_up_to: Some(hex(up_to)), ..self.clone() }
+        Progress { revision, copied_up_to: Some(hex::encode(up_to)), ..self.clone() }
     }
 
     pub fn at(&self, revision: i64) -> Progress {
@@ -55,17 +55,8 @@ impl Progress {
 
     /// The last key that was copied, while keys are being copied.
     pub fn copied_up_to(&self) -> Option<Vec<u8>> {
-        self.copied_up_to.as_deref().and_then(unhex)
+        self.copied_up_to.as_deref().and_then(|digits| hex::decode(digits).ok())
     }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 /// The progress as it stands in the destination.

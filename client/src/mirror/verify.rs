@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use super::{Failure, Mirror, POLL_INTERVAL, PROGRESS_KEY, Phase, Result, Way, copy::Pages, header, progress::hex};
+use super::{Failure, Mirror, POLL_INTERVAL, PROGRESS_KEY, Phase, Result, Way, copy::Pages, header};
 use crate::{
     Client, Error, EtcdError, Get, Watch,
     mvccpb::{KeyValue, event::EventType},
@@ -86,7 +86,7 @@ impl Mirror {
         verdict.difference = compared.difference;
         if !has_history {
             verdict.method = KEYS_COMPARED;
-            let [source, destination] = compared.hashes.map(|hash| hex(&hash.finalize()));
+            let [source, destination] = compared.hashes.map(|hash| hex::encode(hash.finalize()));
             verdict.source_hash = source;
             verdict.destination_hash = destination;
         }

@@ -55,7 +55,7 @@ fn busybox() -> io::Result<tar::Builder<Vec<u8>>> {
 
 fn archive(names: &[&str], layer: tar::Builder<Vec<u8>>, settings: &Value) -> io::Result<Vec<u8>> {
     let layer = layer.into_inner()?;
-    let digest: String = Sha256::digest(&layer).iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(Sha256::digest(&layer));
     let architecture = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
     let mut config = json!({
         "architecture": architecture, "os": "linux", "config": settings,

@@ -313,19 +313,16 @@ mod tests {
         Ok(fields)
     }
 
-    fn hex(text: &str) -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
-    }
-
     #[test]
     fn three_requests_of_the_rfc_on_one_connection_are_decoded() {
         // Appendix C.4.
         let mut decoder = Decoder::default();
-        let first = fields(&mut decoder, &hex("828684418cf1e3c2e5f23a6ba0ab90f4ff")).unwrap();
+        let first = fields(&mut decoder, &hex::decode("828684418cf1e3c2e5f23a6ba0ab90f4ff").unwrap()).unwrap();
         assert_eq!(first, [":method=GET", ":scheme=http", ":path=/", ":authority=www.example.com"]);
-        let second = fields(&mut decoder, &hex("828684be5886a8eb10649cbf")).unwrap();
+        let second = fields(&mut decoder, &hex::decode("828684be5886a8eb10649cbf").unwrap()).unwrap();
         assert_eq!(second[3..], [":authority=www.example.com", "cache-control=no-cache"]);
-        let third = fields(&mut decoder, &hex("828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf")).unwrap();
+        let third =
+            fields(&mut decoder, &hex::decode("828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf").unwrap()).unwrap();
         assert_eq!(third[3..], [":authority=www.example.com", "custom-key=custom-value"]);
         assert_eq!((decoder.bytes, decoder.changes()), (164, 3));
     }
@@ -333,11 +330,11 @@ mod tests {
     #[test]
     fn a_smaller_table_evicts_the_oldest() {
         let mut decoder = Decoder::default();
-        fields(&mut decoder, &hex("828684418cf1e3c2e5f23a6ba0ab90f4ff")).unwrap();
-        fields(&mut decoder, &hex("5886a8eb10649cbf")).unwrap();
+        fields(&mut decoder, &hex::decode("828684418cf1e3c2e5f23a6ba0ab90f4ff").unwrap()).unwrap();
+        fields(&mut decoder, &hex::decode("5886a8eb10649cbf").unwrap()).unwrap();
         // The table is set to 60 bytes: one entry of 53 stays.
-        assert_eq!(fields(&mut decoder, &hex("3f1dbe")).unwrap(), ["cache-control=no-cache"]);
-        assert_eq!(fields(&mut decoder, &hex("bf")), Err(HpackError::Index(63)));
+        assert_eq!(fields(&mut decoder, &hex::decode("3f1dbe").unwrap()).unwrap(), ["cache-control=no-cache"]);
+        assert_eq!(fields(&mut decoder, &hex::decode("bf").unwrap()), Err(HpackError::Index(63)));
     }
 
     #[test]
@@ -370,7 +367,7 @@ mod tests {
             ("3fe2ff0f", HpackError::TableSize(262_145)),
             ("8220", HpackError::LateTableSize),
         ] {
-            assert_eq!(fields(&mut Decoder::default(), &hex(block)), Err(error), "{block}");
+            assert_eq!(fields(&mut Decoder::default(), &hex::decode(block).unwrap()), Err(error), "{block}");
         }
     }
 }

@@ -106,7 +106,7 @@ impl Tokens {
 
 /// What stands for a token in the log.
 pub fn fingerprint(token: &str) -> String {
-    Sha256::digest(token).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(token)[..6])
 }
 
 /// The kind, and what is given with it; None where something is given twice or without a value.

@@ -81,7 +81,7 @@ fn unescape(text: &str) -> Option<Vec<u8>> {
                 b't' => b'\t',
                 b'r' => b'\r',
                 b'n' => b'\n',
-                b'x' => hex_digit(rest.next()?)? << 4 | hex_digit(rest.next()?)?,
+                b'x' => hex::decode([rest.next()?, rest.next()?]).ok()?[0],
                 quoted @ (b'\'' | b'"' | b'\\') => quoted,
                 _ => return None,
             },
@@ -91,10 +91,6 @@ fn unescape(text: &str) -> Option<Vec<u8>> {
         bytes.push(unescaped);
     }
     Some(bytes)
-}
-
-fn hex_digit(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }
 
 #[cfg(test)]

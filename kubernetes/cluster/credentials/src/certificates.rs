@@ -291,7 +291,7 @@ pub fn pem_fingerprint(pem: &str) -> Result<String, ParseError> {
 }
 
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Result<String, ParseError> {
-    Ok(Sha256::digest(parse(certificate)?.public_key().raw).iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(Sha256::digest(parse(certificate)?.public_key().raw)))
 }
 
 pub fn der(pem: &str) -> Result<CertificateDer<'static>, ParseError> {

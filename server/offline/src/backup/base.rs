@@ -186,7 +186,7 @@ fn copy_blocks(from: &Path, to: &Path, stop: &CancellationToken) -> Result<Backu
         target.write_all(&block).at(to)?;
     }
     target.sync_all().at(to)?;
-    let sha256 = sha256.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = hex::encode(sha256.finish());
     Ok(BackupFile { name: name_of(from)?, is_shared: false, bytes, sha256, blocks, inode: 0, modified_ns: 0 })
 }
 

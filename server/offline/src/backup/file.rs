@@ -56,7 +56,7 @@ pub fn read_file(
         target(&block)?;
         offset += block.len() as u64;
     }
-    let sha256: String = sha256.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = hex::encode(sha256.finish());
     match sha256 == file.sha256 {
         true => Ok(()),
         false => Err(BackupError::damaged(path, 0, "the SHA-256 of the whole file does not match")),

@@ -181,8 +181,13 @@ fn open_snapshot(path: &Path, skip_hash_check: bool, progress: &Progress) -> Res
         }
         Err(error) => error.to_string(),
     };
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Err(ImportError::Hash { path: path.into(), at: length, expected: hex(&expected), got: hex(&got), place })
+    Err(ImportError::Hash {
+        path: path.into(),
+        at: length,
+        expected: hex::encode(expected),
+        got: hex::encode(got),
+        place,
+    })
 }
 
 fn sha256(mut file: &File, path: &Path, length: u64, progress: &Progress) -> Result<[u8; 32], ImportError> {

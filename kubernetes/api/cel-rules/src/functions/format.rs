@@ -142,8 +142,8 @@ impl Clause {
             (_, Val::Int(int)) => self.integer(int.unsigned_abs()),
             (_, Val::Uint(int)) => self.integer(*int),
             (_, Val::Bool(flag)) => self.integer(u64::from(*flag)),
-            (_, Val::Text(text)) => hexadecimal(text.as_bytes()),
-            (_, Val::Bytes(bytes)) => hexadecimal(bytes),
+            (_, Val::Text(text)) => hex::encode(text.as_bytes()),
+            (_, Val::Bytes(bytes)) => hex::encode(bytes),
             _ => return Err(Failure::new(self.refusal(value.type_name()))),
         };
         Ok(if letter == 'X' { text.to_ascii_uppercase() } else { text })
@@ -175,14 +175,6 @@ fn require_printable(value: &Val<'_>, budget: &Budget) -> Result<(), Failure> {
         return Err(Failure::new(format!("error during formatting: no formatting function for {}", value.type_name())));
     }
     value.for_each_child(budget, &mut |child| require_printable(child, budget))
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }
 
 /// Adds thousands separators as in the en-US locale: `1234.5` becomes `1,234.5`.

@@ -1,7 +1,5 @@
 //! Decoding errors, with upstream's messages.
 
-use std::fmt::Write;
-
 use serde_json::Value;
 
 use super::syntax;
@@ -82,13 +80,7 @@ fn summary(body: &[u8]) -> String {
     match body.first() {
         None => "<empty>".to_owned(),
         Some(b'{') => String::from_utf8_lossy(begin).into_owned() + dots,
-        Some(_) => {
-            let mut hex = String::with_capacity(64);
-            for byte in begin {
-                write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
-            }
-            hex + dots
-        }
+        Some(_) => hex::encode(begin) + dots,
     }
 }
 

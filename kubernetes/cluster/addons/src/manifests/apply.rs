@@ -162,7 +162,7 @@ impl Applier {
             server: self.server.clone(),
             file: manifest.place.file.to_string(),
             modified,
-            content: Sha256::digest(object.to_string()).iter().take(16).map(|byte| format!("{byte:02x}")).collect(),
+            content: hex::encode(&Sha256::digest(object.to_string())[..16]),
         };
         let live = self.metadata(&resource, namespace, &name).await?;
         let mut source = Source::of(&live);

@@ -114,7 +114,7 @@ pub async fn revoke(store: &Client, id: &str) -> anyhow::Result<bool> {
 
 /// Returns the SHA-256 in hexadecimal.
 pub(crate) fn hash(secret: &str) -> String {
-    Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(secret))
 }
 
 pub fn random(length: usize) -> String {

@@ -94,8 +94,7 @@ fn hosts_directory(dump: &str, config: Option<&str>) -> anyhow::Result<PathBuf> 
 
 /// A file's content under its first line. With the checksum, a file that the user has edited or copied is the user's.
 fn signed(name: &str, text: &str) -> String {
-    let checksum: String =
-        Sha256::digest(format!("{name}\n{text}")).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let checksum = hex::encode(&Sha256::digest(format!("{name}\n{text}"))[..8]);
     format!("{MARKER} {checksum}\n{text}")
 }
 

@@ -117,7 +117,7 @@ fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), CertificateErro
     if uids.first().is_some_and(String::is_empty) {
         return Err(CertificateError::EmptyUid);
     }
-    let hash: String = digest(&SHA256, certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(digest(&SHA256, certificate));
     let credential = ("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("X509SHA256={hash}")]);
     let subject = pki::Subject::from_der(subject.as_raw())?;
     let user = User {

@@ -171,7 +171,7 @@ fn aggregated(
         "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items,
     });
     let bytes = list.to_string();
-    let hash: String = Sha512::digest(bytes.as_bytes()).iter().map(|byte| format!("{byte:02X}")).collect();
+    let hash = hex::encode_upper(Sha512::digest(bytes.as_bytes()));
     let tag = format!("\"{hash}\"");
     let mut response = if context.header(header::IF_NONE_MATCH) == tag {
         let mut response = Response::new(body::full(bytes::Bytes::new()));

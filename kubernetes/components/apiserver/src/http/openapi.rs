@@ -259,7 +259,7 @@ fn url(path: &str, hash: &str) -> String {
 }
 
 fn hash(bytes: &[u8]) -> String {
-    Sha512::digest(bytes).iter().map(|byte| format!("{byte:02X}")).collect()
+    hex::encode_upper(Sha512::digest(bytes))
 }
 
 fn v3_text(resources: &[Arc<Resource>], descriptions: &Descriptions) -> Bytes {

@@ -32,7 +32,7 @@ impl Identity {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
         // Machines may have the same host name, and all listen on the unspecified address.
         let seed = format!("{host}/{:?}/{:?}", registry.config.listen, registry.config.advertise);
-        let hash: String = Sha256::digest(seed).iter().take(13).map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(&Sha256::digest(seed)[..13]);
         let name = format!("apiserver-{hash}");
         Identity { holder: format!("{name}_{}", new_uid()), name, host }
     }

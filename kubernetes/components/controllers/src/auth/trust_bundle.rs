@@ -21,7 +21,7 @@ pub struct TrustBundlePublisher {
 
 impl TrustBundlePublisher {
     pub fn new(pem: &str) -> Self {
-        let hash: String = Sha256::digest(pem).iter().take(12).map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(&Sha256::digest(pem)[..12]);
         Self { name: format!("{}:{hash}", SIGNER.replace('/', ":")), pem: pem.to_owned() }
     }
 }

@@ -346,7 +346,7 @@ pub(super) fn unique_name(driver: &str, handle: &str) -> Str {
 /// The kubelet looks an attachment up by this name.
 pub(super) fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     let digest = Sha256::digest(format!("{handle}{driver}{node}"));
-    digest.iter().fold("csi-".to_owned(), |name, byte| name + &format!("{byte:02x}"))
+    format!("csi-{}", hex::encode(digest))
 }
 
 /// Whether the attachment has a name that this controller gives. It leaves other attachments alone.

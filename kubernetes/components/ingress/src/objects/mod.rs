@@ -69,7 +69,7 @@ pub fn node_port_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
 /// The name of a certificate's copy.
 pub fn copy_name(secret: &Key) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, secret.to_string().as_bytes());
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest)
 }
 
 /// The name of the copy of another Secret, or of a ConfigMap.

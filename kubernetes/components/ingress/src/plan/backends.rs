@@ -1,11 +1,6 @@
 //! The backends that routes name, and their endpoints.
 
-use std::{
-    collections::BTreeSet,
-    fmt::{self, Write as _},
-    net::SocketAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, sync::Arc};
 
 use api_client::Key;
 use api_types::{
@@ -115,7 +110,7 @@ impl Wanted {
         if let Some(tls) = &self.tls {
             let digest = ring::digest::digest(&ring::digest::SHA256, format!("{tls:?}").as_bytes());
             name.push_str("+tls-");
-            digest.as_ref()[..16].iter().for_each(|byte| _ = write!(name, "{byte:02x}"));
+            name.push_str(&hex::encode(&digest.as_ref()[..16]));
         }
         name
     }

@@ -78,7 +78,7 @@ impl Drop for Scratch {
 }
 
 fn hash(text: &str) -> String {
-    Sha256::digest(text).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..12])
 }
 
 fn node_of(name: &str) -> Option<&str> {

@@ -51,7 +51,7 @@ pub async fn start() -> String {
 }
 
 fn digest(text: &str) -> String {
-    Sha256::digest(text).iter().fold("sha256:".to_owned(), |hex, byte| format!("{hex}{byte:02x}"))
+    format!("sha256:{}", hex::encode(Sha256::digest(text)))
 }
 
 /// containerd has the layer already, so the only blob that it requests is the configuration.

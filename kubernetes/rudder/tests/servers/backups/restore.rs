@@ -29,8 +29,7 @@ fn without_key(saved: &str, name: &str) -> String {
     let mut keys: Object = serde_json::from_slice(&BASE64_STANDARD.decode(saved.text("/data")).unwrap()).unwrap();
     keys.as_object_mut().unwrap().remove(name).unwrap();
     let data = BASE64_STANDARD.encode(keys.to_string());
-    saved["sha256"] =
-        Sha256::digest(&data).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat().into();
+    saved["sha256"] = hex::encode(Sha256::digest(&data)).into();
     saved["data"] = data.into();
     saved.to_string()
 }

@@ -97,7 +97,7 @@ pub(super) async fn pull(machine: &Machine, name: &str, image: &str, secret: &st
 }
 
 pub fn digest(content: &[u8]) -> String {
-    format!("sha256:{}", Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
 
 /// Serves busybox under every tag of one repository, and records the logins that it is sent.

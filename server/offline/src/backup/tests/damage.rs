@@ -1,6 +1,6 @@
 //! One bad block, in the store or in a full backup, and a disk that has no room for another copy.
 
-use std::{collections::HashSet, fmt::Write as _, os::unix::fs::MetadataExt as _};
+use std::{collections::HashSet, os::unix::fs::MetadataExt as _};
 
 use ring::digest::{SHA256, digest};
 use storage::StorageError;
@@ -138,8 +138,7 @@ fn a_table_that_an_earlier_release_backed_up_with_its_damage_is_noticed() {
     for file in manifest.files.iter_mut().filter(|file| file.bytes > 0) {
         let bytes = fs::read(newest.join(&file.name)).unwrap();
         file.blocks = format!("{:08x}", crc32c::crc32c(&bytes));
-        file.sha256.clear();
-        digest(&SHA256, &bytes).as_ref().iter().try_for_each(|byte| write!(file.sha256, "{byte:02x}")).unwrap();
+        file.sha256 = hex::encode(digest(&SHA256, &bytes));
     }
     write_json(&newest.join(MANIFEST), &manifest).unwrap();
     assert_eq!(problems(&member), [""; 0]);

@@ -41,7 +41,7 @@ pub fn hash(files: &[File]) -> String {
 }
 
 pub fn sha256(bytes: &[u8]) -> String {
-    let digits: String = Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(Sha256::digest(bytes));
     format!("sha256:{digits}")
 }
 

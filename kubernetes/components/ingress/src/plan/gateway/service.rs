@@ -21,7 +21,7 @@ pub fn service_key(gateway: &Key) -> Key {
         return Key::new(&gateway.namespace, format!("{name}-gateway"));
     }
     let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
-    let hash: String = digest.as_ref()[..10].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(&digest.as_ref()[..10]);
     Key::new(&gateway.namespace, format!("gateway-{hash}"))
 }
 

@@ -153,5 +153,5 @@ pub fn used_and_unused(root: &Path) -> io::Result<(Vec<Disk>, Vec<Disk>)> {
 }
 
 pub fn digest(text: &str) -> String {
-    Sha256::digest(text)[..12].iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"))
+    hex::encode(&Sha256::digest(text)[..12])
 }
