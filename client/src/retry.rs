@@ -14,6 +14,7 @@
 
 use std::{error::Error as _, time::Duration};
 
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use proto::EtcdError;
 use tonic::{Code, ConnectError, Status};
 
@@ -66,29 +67,29 @@ pub(crate) fn refused_before_proposal(error: EtcdError) -> bool {
 
 /// Waiting times that double from `first` up to `most`, each shortened at random by up to a half, so that clients which
 /// failed together do not come back together.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Backoff {
-    next: Duration,
-    first: Duration,
-    most: Duration,
+    builder: ExponentialBuilder,
+    waits: ExponentialBackoff,
 }
 
 impl Backoff {
     /// Waits `first`, then longer, but not longer than `most`.
     pub fn new(first: Duration, most: Duration) -> Backoff {
-        Backoff { next: first, first, most }
+        let builder = ExponentialBuilder::new().with_min_delay(first).with_max_delay(most).without_max_times();
+        Backoff { builder, waits: builder.build() }
     }
 
     /// How long to wait now.
     pub fn wait(&mut self) -> Duration {
-        let wait = self.next;
-        self.next = (wait * 2).min(self.most);
+        // backon's own jitter lengthens a wait, also beyond `most`.
+        let wait = self.waits.next().expect("the attempts are not limited");
         wait.mul_f64(rand::random_range(0.5..=1.0))
     }
 
     /// Something worked: the next failure is a new one.
     pub fn reset(&mut self) {
-        self.next = self.first;
+        self.waits = self.builder.build();
     }
 }
 

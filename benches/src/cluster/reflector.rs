@@ -131,15 +131,13 @@ fn next_step(step: Step, error: Option<&Error>, first: Step) -> (Step, bool) {
 
 /// Doubles from 0.8 to 30 s, and starts over every two minutes.
 struct Backoff {
-    delay: Duration,
+    delays: host::backoff::Backoff,
     since: Instant,
 }
 
 impl Backoff {
-    const FIRST: Duration = Duration::from_millis(800);
-
     fn new(now: Instant) -> Backoff {
-        Backoff { delay: Backoff::FIRST, since: now }
+        Backoff { delays: host::backoff::Backoff::new(Duration::from_millis(800), Duration::from_secs(30)), since: now }
     }
 
     /// `jitter`, from 0 to 1, adds up to the same again.
@@ -147,9 +145,7 @@ impl Backoff {
         if now - self.since > Duration::from_secs(120) {
             *self = Backoff::new(now);
         }
-        let delay = self.delay;
-        self.delay = (delay * 2).min(Duration::from_secs(30));
-        delay.mul_f64(1.0 + jitter)
+        self.delays.next_delay().mul_f64(1.0 + jitter)
     }
 }
 

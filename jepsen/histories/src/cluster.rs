@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use client::{Client, Credentials, Error, EtcdError, Options};
 use futures::FutureExt as _;
+use host::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -100,7 +101,7 @@ impl Cluster {
     /// Repeats an attempt through elections and starts. A member's exit or a definite refusal ends it at once.
     pub async fn until<T>(&self, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + PATIENCE;
-        let mut pause = Duration::from_millis(25);
+        let mut backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
         loop {
             let error = match attempt().await {
                 Ok(value) => return Ok(value),
@@ -114,8 +115,7 @@ impl Cluster {
             if Instant::now() > deadline || error.downcast_ref().is_some_and(is_definite) {
                 return Err(error);
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(Duration::from_secs(1));
+            sleep(backoff.next_delay()).await;
         }
     }
 

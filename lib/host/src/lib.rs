@@ -10,10 +10,12 @@
 //! | [`privileges`], [`process`] | what this process may do, and how it gives that up; the kernel settings that its children inherit |
 //! | [`systemd`] | tells systemd that the program is ready, or stops |
 //! | [`supervisor`] | restarts the components of a process when they fail |
+//! | [`backoff`] | the delays between retries |
 //! | [`failures`] | what the process keeps retrying without success |
 //! | [`task`] | spawns tasks without compiling tokio's machinery for each |
 
 pub mod address;
+pub mod backoff;
 pub mod directory;
 pub mod failures;
 pub mod families;

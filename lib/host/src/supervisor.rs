@@ -6,6 +6,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    backoff::Backoff,
     failures::{self, Tracker},
     task::{Boxed, SpawnInSet as _},
 };
@@ -43,7 +44,7 @@ impl Supervisor {
     fn supervise(&mut self, name: &'static str, run: Component) {
         let stop = self.stop.clone();
         self.tasks.spawn_boxed(async move {
-            let mut backoff = BACKOFF_MIN;
+            let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
             let mut last_logged = String::new();
             let tracker = Tracker::new(name);
             loop {
@@ -65,16 +66,16 @@ impl Supervisor {
                 };
                 tracker.failed(&message);
                 if started.elapsed() > 2 * BACKOFF_MAX {
-                    (backoff, last_logged) = (BACKOFF_MIN, String::new());
+                    backoff.reset();
+                    last_logged.clear();
                 }
                 if message != last_logged {
                     tracing::error!(part = name, "{message}; trying again");
                     last_logged = message;
                 }
-                if timeout(backoff, stop.cancelled()).await.is_ok() {
+                if timeout(backoff.next_delay(), stop.cancelled()).await.is_ok() {
                     return;
                 }
-                backoff = BACKOFF_MAX.min(backoff * 2);
             }
         });
     }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use host::backoff::Backoff;
 use hyper::Method;
 use tokio::{sync::Mutex, task::spawn_local, time::sleep};
 
@@ -142,13 +143,12 @@ impl Kubelet {
     }
 
     async fn read_lease(&self, path: &str) -> Vec<u8> {
-        let mut backoff = Duration::from_millis(200);
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(7));
         loop {
             if let Ok(lease) = self.client.call_within(HEARTBEAT, GET_LEASE, Verb::GET, path).await {
                 return metadata_of(&lease);
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(Duration::from_secs(7));
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use host::backoff::Backoff;
 use hyper::Method;
 use tokio::{sync::watch, task::spawn_local, time::sleep};
 
@@ -190,12 +191,11 @@ impl Kubelet {
 
     async fn set_up_volumes(&self, pod: &Pod, namespace: &str) {
         let path = format!("{namespace}/serviceaccounts/default/token");
-        let mut backoff = VOLUME_RETRY;
+        let mut backoff = Backoff::new(VOLUME_RETRY, Duration::from_secs(120));
         let name = pod.path.rsplit('/').next().unwrap_or_default();
         let request = || Verb::json(Method::POST, status::token_request(name, &pod.uid));
         while self.state(pod) == Some(State::Starting) && self.client.call(TOKEN, request(), &path).await.is_err() {
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(Duration::from_secs(120));
+            sleep(backoff.next_delay()).await;
         }
         for volume in &pod.volumes {
             // The sender lives as long as the volume.

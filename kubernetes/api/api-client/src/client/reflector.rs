@@ -8,6 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api_types::{ApiObject, Json, meta::PartialObjectMetadata};
+use host::backoff::Backoff;
 use rand::Rng;
 use tokio::{
     sync::{Notify, watch},
@@ -73,8 +74,16 @@ struct Progress {
 impl ReflectorHandle {
     pub fn start(client: Client, resource: Resource, selection: Selection, store: impl Store) -> Self {
         let progress = Arc::<watch::Sender<Progress>>::default();
-        let mut reflector =
-            Reflector { client, resource, selection, store, progress: progress.clone(), failures: 0, warned: false };
+        let mut reflector = Reflector {
+            client,
+            resource,
+            selection,
+            store,
+            progress: progress.clone(),
+            failures: 0,
+            backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
+            warned: false,
+        };
         let relist = Arc::<Notify>::default();
         let interrupt = relist.clone();
         let task = host::task::spawn(async move {
@@ -146,6 +155,7 @@ struct Reflector<S> {
     store: S,
     progress: Arc<watch::Sender<Progress>>,
     failures: u32,
+    backoff: Backoff,
     /// An outage is logged once, and so is its end.
     warned: bool,
 }
@@ -179,6 +189,7 @@ impl<S: Store> Reflector<S> {
             let ended = self.watch(&resource, &mut revision).await;
             if began.elapsed() >= STABLE {
                 self.failures = 0;
+                self.backoff.reset();
             }
             match ended {
                 Ok(()) => {}
@@ -234,7 +245,7 @@ impl<S: Store> Reflector<S> {
         if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
             warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
         }
-        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(MAX_BACKOFF);
+        let backoff = self.backoff.next_delay();
         let retry_after = error.retry_after().unwrap_or_default().min(RETRY_AFTER_MAX);
         self.failures = self.failures.saturating_add(1);
         // No event signals the server's recovery, so this is a delay. The jitter keeps the clients of a restarted

@@ -16,7 +16,7 @@ use credentials::{
     generation::Credentials,
 };
 use futures::{StreamExt as _, stream};
-use host::supervisor::Supervisor;
+use host::{backoff::Backoff, supervisor::Supervisor};
 use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
@@ -89,10 +89,9 @@ impl AddressAnnouncer {
         let nodes = self.client.informer::<Node>();
         nodes.synced().await;
         let mut waiting: Vec<String> = nodes.list("").iter().map(|node| node.name().to_owned()).collect();
-        let mut pause = PAUSES.0;
+        let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
         while !waiting.is_empty() {
-            sleep(pause).await;
-            pause = PAUSES.1.min(pause * 2);
+            sleep(backoff.next_delay()).await;
             // Issuing a certificate costs more than a call, so all calls of a round share one.
             let Ok(trust) = self.trust() else { continue };
             let still_waits = async |name: String| {

@@ -16,7 +16,7 @@ use std::{
 };
 
 use cluster_config::{options::CONTAINERD_SOCKET, unit};
-use host::failures::Tracker;
+use host::{backoff::Backoff, failures::Tracker};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     net::{UnixDatagram, UnixStream},
@@ -41,7 +41,7 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
         }
         return Ok(());
     }
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(2 * BACKOFF_MIN, BACKOFF_MAX);
     let tracker = Tracker::new("container runtime");
     loop {
         let started = tokio::time::Instant::now();
@@ -65,8 +65,13 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
         };
         tracing::error!(%status, last_line, "containerd has exited; restarting it");
         tracker.failed(format!("containerd has ended with {status}: {last_line}"));
-        backoff = if started.elapsed() > BACKOFF_MAX { BACKOFF_MIN } else { BACKOFF_MAX.min(backoff * 2) };
-        if timeout(backoff, stop.cancelled()).await.is_ok() {
+        let delay = if started.elapsed() > BACKOFF_MAX {
+            backoff.reset();
+            BACKOFF_MIN
+        } else {
+            backoff.next_delay()
+        };
+        if timeout(delay, stop.cancelled()).await.is_ok() {
             return Ok(());
         }
     }

@@ -5,6 +5,7 @@ use std::{io, ops::Range, sync::Arc, time::Duration};
 use api_client::{Client, Error, Selection, body};
 use api_types::core::Pod;
 use futures::future::BoxFuture;
+use host::backoff::Backoff;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
@@ -108,7 +109,7 @@ impl Files {
 
     async fn transfer(&self, method: Method, path: String, content: Bytes) -> io::Result<Bytes> {
         let mut first_failure = None;
-        let mut delay = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             match self.server.send(method.clone(), &path, content.clone(), TRANSFER_TIMEOUT).await {
                 Ok(response) => return Ok(response),
@@ -125,8 +126,7 @@ impl Files {
                 }
             }
             // A delay: nothing announces that the server or its target has recovered.
-            sleep(delay).await;
-            delay = RETRY_MAX.min(delay * 2);
+            sleep(backoff.next_delay()).await;
         }
     }
 }

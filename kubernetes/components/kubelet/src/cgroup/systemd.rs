@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ::host::backoff::Backoff;
+
 use super::{
     dbus::{Connection, Error, Value},
     weight,
@@ -101,13 +103,12 @@ fn start(
 
 fn wait(bus: &mut Connection, unit: &str, active: bool) -> Result<(), Error> {
     let begun = Instant::now();
-    let mut backoff = Duration::from_millis(1);
+    let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
     while is_active(bus, unit)? != active {
         if begun.elapsed() > JOB_TIMEOUT {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the job did not finish").into());
         }
-        std::thread::sleep(backoff);
-        backoff = (backoff * 2).min(Duration::from_millis(200));
+        std::thread::sleep(backoff.next_delay());
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ mod api {
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
+use ::host::backoff::Backoff;
 use api_client::Client;
 use api_types::{ApiObject, Str, core::Pod, resource::ResourceClaim};
 use futures::future::join_all;
@@ -134,11 +135,10 @@ impl ClaimManager {
     /// Ends the pod's use of its claims, and unprepares those that no other pod uses. It returns when that has succeeded,
     /// and reports each failed attempt.
     pub async fn unprepare(&self, pod_uid: &str, report: impl Fn(Error)) {
-        let mut backoff = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while let Err(error) = self.try_unprepare(pod_uid).await {
             report(error);
-            tokio::time::sleep(backoff).await;
-            backoff = RETRY_MAX.min(2 * backoff);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ::host::backoff::Backoff;
 use api_client::{Client, Error};
 use api_types::{ApiObject, coordination::Lease, core::Node, meta::ObjectMeta};
 use tokio::sync::watch;
@@ -11,11 +12,13 @@ use crate::time::Time;
 
 const NAMESPACE: &str = "kube-node-lease";
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_millis(6400);
 
 /// Renews the lease while the Node exists, until the caller drops the future.
 pub async fn renew_lease(client: Client, mut present: watch::Receiver<Option<Arc<Node>>>, duration: Duration) {
     let mut last = None;
     let mut failures = 0_u32;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     loop {
         let Ok(Some(node)) = present.wait_for(Option::is_some).await.map(|node| node.clone()) else { return };
         // A request on a dead connection must not hold up the next renewal.
@@ -23,6 +26,7 @@ pub async fn renew_lease(client: Client, mut present: watch::Receiver<Option<Arc
             Ok(Ok(lease)) => {
                 last = Some(lease);
                 failures = 0;
+                backoff.reset();
                 tokio::time::sleep(duration / 4).await;
             }
             Err(_) => warn!("renewing the node's lease timed out, retrying"),
@@ -30,7 +34,7 @@ pub async fn renew_lease(client: Client, mut present: watch::Receiver<Option<Arc
                 if failures == 5 {
                     warn!(%error, "failed to renew the node's lease, retrying");
                 }
-                tokio::time::sleep(INITIAL_BACKOFF.saturating_mul(1 << failures.min(5))).await;
+                tokio::time::sleep(backoff.next_delay()).await;
                 failures = failures.saturating_add(1);
             }
         }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ::host::failures::Tracker;
+use ::host::{backoff::Backoff, failures::Tracker};
 use api_client::{Client, Error, Kind};
 use api_types::{
     ApiObject,
@@ -30,6 +30,7 @@ use crate::{
 };
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_millis(6400);
 /// Gives the local-path provisioner an image that is on the node and that no pod has chosen.
 const SANDBOX_IMAGE: &str = "rudder.io/sandbox-image";
 
@@ -52,6 +53,7 @@ pub async fn sync_status(
     let mut shutting_down = sources.shutting_down.clone();
     let mut logged_missing = false;
     let mut failures = 0_u32;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     let mut last_report = None;
     let mut pod_cidr = PodCidr::default();
     let tracker = Tracker::new("kubelet");
@@ -98,6 +100,7 @@ pub async fn sync_status(
                 });
                 let _ = tokio::time::timeout(RUNTIME_TIMEOUT, pod_cidr.update(&sources.runtime, &node)).await;
                 (logged_missing, failures, last_report) = (false, 0, Some(reported));
+                backoff.reset();
                 tokio::select! {
                     _ = runtime_state.changed() => {}
                     _ = pressure.changed() => {}
@@ -112,7 +115,7 @@ pub async fn sync_status(
                 if failures == 5 {
                     warn!(%error, "failed to update the node's status, retrying");
                 }
-                tokio::time::sleep(INITIAL_BACKOFF.saturating_mul(1 << failures.min(5))).await;
+                tokio::time::sleep(backoff.next_delay()).await;
                 failures = failures.saturating_add(1);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use ::host::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 use tracing::{debug, info, warn};
@@ -25,7 +26,7 @@ pub type Handlers = Vec<(&'static str, Arc<dyn Handler>)>;
 
 /// Returns after `removed` is cancelled. A handler's call is never interrupted.
 pub async fn follow(socket: &Path, handlers: &Handlers, removed: CancellationToken) {
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     let mut failures = 0_u32;
     let tracker = ::host::failures::Tracker::new("kubelet plugins");
     while !removed.is_cancelled() {
@@ -44,8 +45,8 @@ pub async fn follow(socket: &Path, handlers: &Handlers, removed: CancellationTok
             }
             Err(error) => debug!(error, socket = %socket.display(), "cannot register a plugin"),
         }
-        removed.run_until_cancelled(tokio::time::sleep(backoff)).await;
-        (backoff, failures) = ((backoff * 2).min(MAX_BACKOFF), failures.saturating_add(1));
+        removed.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
+        failures = failures.saturating_add(1);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use ::host::backoff::Backoff;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use tracing::{debug, info};
@@ -124,7 +125,7 @@ impl Runtime {
     /// milliseconds after the event, and longer on a busy machine.
     async fn wait_for_exit(&self, id: &str) -> Option<String> {
         let begun = Instant::now();
-        let mut pause = Duration::from_millis(2);
+        let mut backoff = Backoff::new(Duration::from_millis(2), MAX_EXIT_POLL);
         loop {
             let (running, mut labels) = match self.container(id).await.ok()? {
                 Some(container) => (precedes_exit(container.state()), container.labels),
@@ -140,8 +141,7 @@ impl Runtime {
                 return labels.remove(labels::POD_UID);
             }
             // A delay: containerd has no event for the moment at which CRI shows the exit.
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_EXIT_POLL);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use host::backoff::Backoff;
 use tokio::{
     sync::{Notify, Semaphore, watch},
     task::{consume_budget, yield_now},
@@ -112,11 +113,16 @@ impl Index {
     /// Keeps the index current until it is dropped. `memory` has a permit for each byte of entries.
     pub async fn run(&self, registry: &Registry, memory: Arc<Semaphore>) {
         let resource = &*self.resource.plural;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::new(2 * BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let Err(stop) = self.list_and_watch(registry, memory.clone()).await;
             let was_ready = self.phase.borrow().state().is_some();
-            backoff = if was_ready { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
+            let delay = if was_ready {
+                backoff.reset();
+                BACKOFF_MIN
+            } else {
+                backoff.next_delay()
+            };
             let (phase, delay) = match stop {
                 Stop::Full => {
                     warn!(resource, "the index has no room for these objects; their lists read all of them");
@@ -125,7 +131,7 @@ impl Index {
                 Stop::Store(status) => {
                     debug!(%status, resource, "the index failed; relisting");
                     // A build that keeps failing must not hold up lists, which get the cause from the store.
-                    (if backoff == BACKOFF_MAX { Phase::Off } else { Phase::Building }, backoff)
+                    (if delay == BACKOFF_MAX { Phase::Off } else { Phase::Building }, delay)
                 }
             };
             self.phase.send_replace(phase);

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use host::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -109,16 +110,15 @@ async fn read(source: &Source, revision: i64, until: i64) -> Result<Log, Status>
     steps::history_read(resource_at(source.storage.path(source.prefix.as_bytes())));
     let mut watcher = source.storage.watch_history(&source.prefix, revision).await?;
     let mut segment = Log::after(revision);
-    let mut retry = PROGRESS_RETRY_MIN;
+    let mut backoff = Backoff::new(PROGRESS_RETRY_MIN, PROGRESS_RETRY_MAX);
     source.request_progress(&mut watcher);
     loop {
-        let Ok(response) = timeout(retry, watcher.next()).await else {
+        let Ok(response) = timeout(backoff.next_delay(), watcher.next()).await else {
             source.request_progress(&mut watcher);
-            retry = (retry * 2).min(PROGRESS_RETRY_MAX);
             continue;
         };
         segment.append(source.batch(response?));
-        retry = PROGRESS_RETRY_MIN;
+        backoff.reset();
         // Without progress notifications, nothing tells whether another response will follow.
         let is_enough = segment.bytes() >= source.buffer_bytes || !source.is_progress_reliable();
         if segment.reached() >= until || is_enough && segment.reached() > revision {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, task::Waker, time::Duration};
 
+use host::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 use tracing::debug;
@@ -140,14 +141,13 @@ impl Hub {
 
 /// Repeats a store request until it succeeds.
 async fn retried<T, F: Future<Output = Result<T, Status>>>(request: impl Fn() -> F) -> T {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         match request().await {
             Ok(result) => return result,
             Err(status) => debug!(%status, "failed to start a watch on the store; retrying"),
         }
         // There is no event for the store's recovery, so retry with backoff.
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }

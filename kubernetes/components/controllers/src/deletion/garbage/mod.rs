@@ -32,7 +32,7 @@ use api_client::{
 };
 use api_types::Str;
 use futures::future::BoxFuture;
-use host::task::SpawnInSet as _;
+use host::{backoff::Backoff, task::SpawnInSet as _};
 use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::{
@@ -60,7 +60,7 @@ const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long terminating owners wait for the informer of a resource that appears later.
 const LATER_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial backoff of a failed discovery.
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+const FIRST_BACKOFF: Duration = Duration::from_millis(400);
 /// An object is logged once, after this many failures in a row (about 20 s).
 const FAILURES_BEFORE_WARNING: u32 = 12;
 
@@ -125,7 +125,7 @@ impl Collector {
     async fn follow_discovery(self: &Arc<Self>, client: &Client, workers: &mut JoinSet<()>) {
         let mut definitions = client.metadata_informer(&CUSTOM_RESOURCE_DEFINITIONS).subscribe();
         let mut monitors = Monitors::default();
-        let mut delay = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, DISCOVERY_PERIOD);
         let mut starting = Some(self.progress.begin("its first discovery"));
         loop {
             match Discovery::fetch(client).await {
@@ -140,15 +140,13 @@ impl Collector {
                         (0..WORKERS).for_each(|_| drop(workers.spawn_boxed(self.clone().work())));
                         starting.take();
                     }
-                    let is_complete = discovery.failures.is_empty();
-                    delay = if is_complete { DISCOVERY_PERIOD } else { (delay * 2).min(DISCOVERY_PERIOD) };
+                    if discovery.failures.is_empty() {
+                        backoff = Backoff::new(DISCOVERY_PERIOD, DISCOVERY_PERIOD);
+                    }
                 }
-                Err(error) => {
-                    warn!(%error, "discovery failed, retrying");
-                    delay = (delay * 2).min(DISCOVERY_PERIOD);
-                }
+                Err(error) => warn!(%error, "discovery failed, retrying"),
             }
-            if tokio::time::timeout(delay, definitions.recv()).await.is_ok() {
+            if tokio::time::timeout(backoff.next_delay(), definitions.recv()).await.is_ok() {
                 // The API server serves a definition's resource a moment later, and definitions often come in groups.
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 while definitions.try_recv().is_some() {}

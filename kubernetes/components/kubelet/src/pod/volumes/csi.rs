@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ::host::backoff::Backoff;
 use api_client::Kind;
 use api_types::{ApiObject, core::Pod};
 use parking_lot::Mutex;
@@ -135,7 +136,7 @@ impl Task {
     }
 
     async fn publish_with_retries(&mut self, set_group: bool) -> Option<Mounted> {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let began = std::time::Instant::now();
             let published = self.publish(set_group).await?;
@@ -156,8 +157,7 @@ impl Task {
                 Err(error) => self.report(&error),
             }
             let volume = self.volume();
-            self.stop.run_until_cancelled(self.host.csi.back_off(volume.driver(), backoff)).await?;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            self.stop.run_until_cancelled(self.host.csi.back_off(volume.driver(), backoff.next_delay())).await?;
         }
     }
 

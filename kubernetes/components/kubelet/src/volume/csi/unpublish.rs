@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, io, path::PathBuf, time::Duration};
 
+use ::host::backoff::Backoff;
 use api_client::Kind;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tracing::warn;
@@ -106,13 +107,12 @@ impl Csi {
 
     /// Returns the staging path when the volume is unstaged, or in use again.
     async fn unstage_with_retries(&self, location: Location) -> PathBuf {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         while let Err(error) = self.unstage(&location).await {
             let message = format!("UnmountDevice failed for volume {:?} : {error}", location.id.unique_name());
             warn!("{message}");
             self.events.record_for(self.node_reference.clone(), Kind::Warning, "FailedUnmountDevice", message);
-            self.back_off(&location.id.driver, backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            self.back_off(&location.id.driver, backoff.next_delay()).await;
         }
         location.staging_path()
     }

@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, io, path::Path, time::Duration};
 
+use ::host::backoff::Backoff;
 use api_client::{EventRecorder, Kind};
 use api_types::core::ObjectReference;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -43,7 +44,7 @@ impl Disks {
 
     /// Returns the disk's id when it is released, or in use again.
     async fn release_with_retries(&self, disk: Disk, events: &EventRecorder, node: &ObjectReference) -> String {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let root = self.root.clone();
             let own = disk.clone();
@@ -51,8 +52,7 @@ impl Disks {
             let message = format!("UnmountDevice failed for volume {:?} : {error}", disk.name);
             warn!("{message}");
             events.record_for(node.clone(), Kind::Warning, "FailedUnmountDevice", message);
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         self.in_use_changed.notify_one();
         disk.id()
