@@ -8,9 +8,11 @@ use std::{
 };
 
 use ::host::backoff::Backoff;
+use serde::Serialize;
+use zbus::{DynamicType, Variant};
 
 use super::{
-    dbus::{Connection, Error, Value},
+    dbus::{Connection, Error},
     weight,
 };
 use crate::spec::resources::{Limits, PERIOD};
@@ -23,6 +25,8 @@ const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
 /// How long starting or stopping a slice may take.
 const JOB_TIMEOUT: Duration = Duration::from_secs(30);
 const INFINITY: u64 = u64::MAX;
+
+type Properties = Vec<(&'static str, Variant<'static>)>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("systemd ({}): {unit}: {source}", socket.display())]
@@ -56,15 +60,15 @@ impl Systemd {
             if !is_active(bus, unit)? {
                 start(bus, unit, parent, properties.clone())?;
             }
-            let until_reboot = Value::Bool(true);
-            manager(bus, "SetUnitProperties", vec![text(unit), until_reboot, list(properties)])
+            let until_reboot = true;
+            manager(bus, "SetUnitProperties", &(unit, until_reboot, properties))
         })
     }
 
     /// Stops the slice. systemd kills whatever still runs in it.
     pub fn stop(&self, path: &str) -> io::Result<()> {
         let unit = path.rsplit('/').next().unwrap_or(path);
-        self.with_connection(unit, |bus| match manager(bus, "StopUnit", vec![text(unit), text("replace")]) {
+        self.with_connection(unit, |bus| match manager(bus, "StopUnit", &(unit, "replace")) {
             Err(Error::Method { name, .. }) if name == NO_SUCH_UNIT => Ok(()),
             stopping => stopping.and_then(|()| wait(bus, unit, false)),
         })
@@ -79,22 +83,17 @@ impl Systemd {
     }
 }
 
-fn start(
-    bus: &mut Connection,
-    unit: &str,
-    parent: &str,
-    mut properties: Vec<(&'static str, Value)>,
-) -> Result<(), Error> {
+fn start(bus: &mut Connection, unit: &str, parent: &str, mut properties: Properties) -> Result<(), Error> {
     properties.extend([
-        ("Description", text("Kubernetes pods")),
-        ("Wants", Value::Array("s".into(), vec![text(parent)])),
+        ("Description", "Kubernetes pods".into()),
+        ("Wants", vec![parent.to_owned()].into()),
         // Otherwise a shutdown stops the slice while the kubelet still runs its pods.
-        ("DefaultDependencies", Value::Bool(false)),
+        ("DefaultDependencies", Variant::Bool(false)),
     ]);
-    let auxiliary = Value::Array("(sa(sv))".into(), Vec::new());
-    match manager(bus, "StartTransientUnit", vec![text(unit), text("replace"), list(properties), auxiliary]) {
+    let auxiliary: Vec<(&str, Properties)> = Vec::new();
+    match manager(bus, "StartTransientUnit", &(unit, "replace", properties, auxiliary)) {
         Err(Error::Method { name, .. }) if name == UNIT_EXISTS => {
-            manager(bus, "StartUnit", vec![text(unit), text("replace")])?;
+            manager(bus, "StartUnit", &(unit, "replace"))?;
         }
         started => started?,
     }
@@ -115,9 +114,10 @@ fn wait(bus: &mut Connection, unit: &str, active: bool) -> Result<(), Error> {
 
 /// Requesting a unit's object loads the unit, so this works for slices that systemd does not know yet.
 fn is_active(bus: &mut Connection, unit: &str) -> Result<bool, Error> {
-    let arguments = vec![text("org.freedesktop.systemd1.Unit"), text("ActiveState")];
-    let state = bus.call(&object_path(unit), "org.freedesktop.DBus.Properties", "Get", arguments)?;
-    Ok(state == [Value::Variant(Box::new(text("active")))])
+    let arguments = ("org.freedesktop.systemd1.Unit", "ActiveState");
+    let reply = bus.call(&object_path(unit), "org.freedesktop.DBus.Properties", "Get", &arguments)?;
+    let (state, _) = reply.deserialize::<Variant>()?;
+    Ok(state == Variant::from("active"))
 }
 
 pub(super) fn object_path(unit: &str) -> String {
@@ -125,29 +125,19 @@ pub(super) fn object_path(unit: &str) -> String {
     format!("{MANAGER_PATH}/unit/{}", unit.bytes().map(escape).collect::<String>())
 }
 
-fn manager(bus: &mut Connection, method: &str, arguments: Vec<Value>) -> Result<(), Error> {
+fn manager(bus: &mut Connection, method: &str, arguments: &(impl Serialize + DynamicType)) -> Result<(), Error> {
     bus.call(MANAGER_PATH, MANAGER, method, arguments).map(drop)
 }
 
-fn text(text: &str) -> Value {
-    Value::Text(text.into())
-}
-
-fn list(properties: Vec<(&str, Value)>) -> Value {
-    let pairs =
-        properties.into_iter().map(|(name, value)| Value::Struct(vec![text(name), Value::Variant(value.into())]));
-    Value::Array("(sv)".into(), pairs.collect())
-}
-
 /// Makes systemd keep these controllers enabled for the slice, also where it has no limit.
-fn accounting(unified: bool) -> Vec<(&'static str, Value)> {
+fn accounting(unified: bool) -> Properties {
     let io = if unified { "IOAccounting" } else { "BlockIOAccounting" };
-    ["MemoryAccounting", "CPUAccounting", io, "TasksAccounting"].map(|name| (name, Value::Bool(true))).into()
+    ["MemoryAccounting", "CPUAccounting", io, "TasksAccounting"].map(|name| (name, Variant::Bool(true))).into()
 }
 
-fn resources(limits: &Limits, unified: bool) -> Vec<(&'static str, Value)> {
-    let limit = |value: i64| Value::U64(u64::try_from(value).ok().filter(|value| *value > 0).unwrap_or(INFINITY));
-    let protection = |value: i64| Value::U64(u64::try_from(value).unwrap_or(0));
+fn resources(limits: &Limits, unified: bool) -> Properties {
+    let limit = |value: i64| Variant::U64(u64::try_from(value).ok().filter(|value| *value > 0).unwrap_or(INFINITY));
+    let protection = |value: i64| Variant::U64(u64::try_from(value).unwrap_or(0));
     let properties = [
         limits
             .shares
@@ -175,6 +165,7 @@ mod tests {
     use api_types::{Json, core::Pod};
     use parking_lot::Mutex;
     use serde_json::json;
+    use zbus::{Message, OwnedVariant};
 
     use super::{
         super::{Cgroups, MemoryQos, dbus},
@@ -184,7 +175,7 @@ mod tests {
     const POD: &str = "kubepods-burstable-poda_b.slice";
 
     /// The active units with their properties.
-    type Units = Arc<Mutex<BTreeMap<String, BTreeMap<String, Value>>>>;
+    type Units = Arc<Mutex<BTreeMap<String, BTreeMap<String, Variant<'static>>>>>;
 
     /// Cgroups in a directory, with a mock of systemd that checks the signatures of calls.
     fn mock(root: &Path) -> (Cgroups, Units) {
@@ -194,47 +185,50 @@ mod tests {
         let state = units.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let _ = dbus::serve(stream.unwrap(), |path, member, arguments| handle(&state, path, member, arguments));
+                let _ = dbus::serve(stream.unwrap(), |call| handle(&state, call));
             }
         });
         let systemd = Some(Systemd { socket });
         (Cgroups { root: root.to_owned(), unified: true, systemd, ..Cgroups::new(false) }, units)
     }
 
-    fn handle(units: &Units, path: &str, member: &str, arguments: &[Value]) -> Result<Vec<Value>, &'static str> {
-        use Value::{Array, Bool, Struct, Text, Variant};
+    fn handle(units: &Units, call: &Message) -> Result<Variant<'static>, &'static str> {
+        type Received = Vec<(String, OwnedVariant)>;
+        let values = |properties: Received| properties.into_iter().map(|(name, value)| (name, value.into()));
         let mut units = units.lock();
-        let pairs = |list: &[Value]| -> Vec<(String, Value)> {
-            let pair = |pair: &Value| match pair {
-                Struct(pair) => match pair.as_slice() {
-                    [Text(name), Variant(value)] => (name.clone(), Value::clone(value)),
-                    other => panic!("{other:?}"),
-                },
-                other => panic!("{other:?}"),
-            };
-            list.iter().map(pair).collect()
-        };
-        match (member, arguments) {
-            ("Get", [Text(_), Text(_)]) => {
-                let active = units.keys().any(|unit| object_path(unit) == path);
-                return Ok(vec![Variant(Box::new(text(if active { "active" } else { "inactive" })))]);
+        let header = call.header();
+        let body = call.body();
+        match (header.member().unwrap().as_str(), body.signature().to_string_no_parens().as_str()) {
+            ("Get", "ss") => {
+                let active = units.keys().any(|unit| object_path(unit) == header.path().unwrap().as_str());
+                return Ok(if active { "active" } else { "inactive" }.into());
             }
-            ("StartTransientUnit", [Text(unit), Text(_), Array(_, properties), Array(auxiliary, _)]) => {
-                assert_eq!((auxiliary.as_str(), units.contains_key(unit)), ("(sa(sv))", false));
+            ("StartTransientUnit", "ssa(sv)a(sa(sv))") => {
+                let (unit, _, properties, _): (String, String, Received, Vec<(String, Received)>) =
+                    body.deserialize().unwrap();
+                assert!(!units.contains_key(&unit));
                 // This slice behaves as if the administrator had written a unit file for it.
                 if unit == "kubepods-besteffort.slice" {
                     return Err(UNIT_EXISTS);
                 }
-                units.insert(unit.clone(), pairs(properties).into_iter().collect());
+                units.insert(unit, values(properties).collect());
             }
-            ("StartUnit", [Text(unit), Text(_)]) => drop(units.insert(unit.clone(), BTreeMap::new())),
-            ("SetUnitProperties", [Text(unit), Bool(true), Array(_, properties)]) => {
-                units.get_mut(unit).ok_or(NO_SUCH_UNIT)?.extend(pairs(properties));
+            ("StartUnit", "ss") => {
+                let (unit, _): (String, String) = body.deserialize().unwrap();
+                units.insert(unit, BTreeMap::new());
             }
-            ("StopUnit", [Text(unit), Text(_)]) => drop(units.remove(unit).ok_or(NO_SUCH_UNIT)?),
+            ("SetUnitProperties", "sba(sv)") => {
+                let (unit, until_reboot, properties): (String, bool, Received) = body.deserialize().unwrap();
+                assert!(until_reboot);
+                units.get_mut(&unit).ok_or(NO_SUCH_UNIT)?.extend(values(properties));
+            }
+            ("StopUnit", "ss") => {
+                let (unit, _): (String, String) = body.deserialize().unwrap();
+                units.remove(&unit).ok_or(NO_SUCH_UNIT)?;
+            }
             _ => return Err("org.freedesktop.DBus.Error.InvalidArgs"),
         }
-        Ok(Vec::new())
+        Ok(true.into())
     }
 
     fn pod(memory: &str) -> Pod {
@@ -249,15 +243,15 @@ mod tests {
         let (cgroups, units) = mock(root.path());
         let property = |unit: &str, name: &str| units.lock()[unit][name].clone();
         cgroups.prepare(&Limits { memory: Some(1 << 30), ..Limits::default() }).unwrap();
-        assert_eq!(property("kubepods.slice", "MemoryMax"), Value::U64(1 << 30));
-        assert_eq!(property("kubepods-besteffort.slice", "CPUWeight"), Value::U64(1));
+        assert_eq!(property("kubepods.slice", "MemoryMax"), Variant::U64(1 << 30));
+        assert_eq!(property("kubepods-besteffort.slice", "CPUWeight"), Variant::U64(1));
 
         cgroups.set_pod(&pod("100Mi"), Some(50)).unwrap();
         let limits = ["MemoryMax", "CPUWeight", "CPUQuotaPerSecUSec", "TasksMax"].map(|name| property(POD, name));
-        assert_eq!(limits, [104_857_600, 39, 1_260_000, 50].map(Value::U64));
-        assert_eq!(property(POD, "Wants"), Value::Array("s".into(), vec![text("kubepods-burstable.slice")]));
+        assert_eq!(limits, [104_857_600, 39, 1_260_000, 50].map(Variant::U64));
+        assert_eq!(property(POD, "Wants"), Variant::from(vec!["kubepods-burstable.slice"]));
         cgroups.set_pod(&pod("0"), Some(50)).unwrap();
-        assert_eq!(property(POD, "MemoryMax"), Value::U64(INFINITY));
+        assert_eq!(property(POD, "MemoryMax"), Variant::U64(INFINITY));
 
         // Stopping a slice would kill its processes.
         let processes = root.path().join(cgroups.pod_path(&pod("0"))).join("cgroup.procs");
@@ -288,7 +282,7 @@ mod tests {
         cgroups.adopt(&pod("100Mi"), None).unwrap();
         // From then on the pod's worker decides.
         cgroups.adopt(&pod("200Mi"), None).unwrap();
-        assert_eq!(units.lock()[POD]["MemoryMax"], Value::U64(104_857_600));
+        assert_eq!(units.lock()[POD]["MemoryMax"], Variant::U64(104_857_600));
     }
 
     #[test]
@@ -301,7 +295,7 @@ mod tests {
         assert!(!units.lock()[POD].contains_key("MemoryLow"));
         let reserving = cgroups.with_memory_qos(MemoryQos { reserves_requests: true, ..MemoryQos::default() });
         reserving.set_pod(&pod, None).unwrap();
-        assert_eq!(units.lock()[POD]["MemoryLow"], Value::U64(4096));
+        assert_eq!(units.lock()[POD]["MemoryLow"], Variant::U64(4096));
     }
 
     #[test]
