@@ -21,15 +21,9 @@ use serde_json::Value;
 use terminal::progress::Step;
 use tokio::sync::watch;
 
+use crate::compressed::Compressed;
+
 const EXTENSIONS: [&str; 10] = ["tar", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2", "tbz", "lz4"];
-/// The first bytes of compressed files, and the programs that read them.
-const COMPRESSIONS: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b", "gzip"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\xfd7zXZ\0", "xz"),
-    (b"BZh", "bzip2"),
-    (b"\x04\x22\x4d\x18", "lz4"),
-];
 const MAX_INDEX_SIZE: u64 = 16 << 20;
 const PART: &str = "images";
 /// How long the runtime may take to list the images of an import.
@@ -232,32 +226,23 @@ fn qualify(socket: &str, name: &str) -> anyhow::Result<String> {
 }
 
 /// Streams an archive into `ctr`. Returns the names that it gives to its images.
-fn stream(socket: &str, mut archive: File, on_read: impl FnMut()) -> anyhow::Result<Vec<String>> {
-    let mut start = Vec::new();
-    (&archive).take(8).read_to_end(&mut start)?;
-    ensure!(!start.is_empty(), "it is empty");
-    let program = COMPRESSIONS.iter().find(|(magic, _)| start.starts_with(magic)).map_or("cat", |(_, program)| program);
-    let mut reader = Command::new(program);
-    reader.args((program != "cat").then_some("-dc")).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut reader = reader.spawn().with_context(|| format!("it needs the program {program}"))?;
-    let mut input = reader.stdin.take().context("no pipe")?;
-    let feeder = std::thread::spawn(move || input.write_all(&start).and_then(|()| io::copy(&mut archive, &mut input)));
+fn stream(socket: &str, archive: File, on_read: impl FnMut()) -> anyhow::Result<Vec<String>> {
+    let archive = Compressed::detect(archive)?;
+    let (from, to) = io::pipe()?;
+    let decompressor = std::thread::spawn(move || archive.decompress(to));
     let importer =
         ctr(socket).args(["import", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let from = reader.stdout.take();
     let importer = importer.context("ctr");
     let result = importer.and_then(|mut importer| {
-        let (from, to) = from.zip(importer.stdin.take()).context("no pipe")?;
+        let to = importer.stdin.take().context("no pipe")?;
         let names = image_names(Tee { from, to, on_read });
         let output = importer.wait_with_output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
         names.context("not a complete tar archive")
     });
-    let status = reader.wait()?;
-    // A signal is the SIGPIPE after a failure further down.
-    ensure!(status.code().is_none_or(|code| code == 0), "{program} cannot read it: it is damaged or incomplete");
+    // A damaged archive is the cause of what `ctr` reports.
+    decompressor.join().expect("the decompressor does not panic")?;
     let names = result?;
-    feeder.join().expect("a copy does not panic")?;
     ensure!(!names.is_empty(), "its images have no names: save them by name, not by ID");
     Ok(names)
 }

@@ -17,6 +17,7 @@
 
 pub mod balancer;
 pub mod built_ins;
+mod compressed;
 pub mod containerd;
 pub mod images;
 pub mod join;
