@@ -15,6 +15,7 @@ use harness::{
     holding_disk::{HoldingDisk, Syncs},
     put, put_on, try_start_member, try_start_member_on, value,
 };
+use launch::wait::soon;
 use prost::Message;
 use proto::{
     MemberId,
@@ -93,7 +94,7 @@ async fn a_member_that_restarts_without_a_majority_reports_its_committed_index()
         cluster.crash(i).await;
     }
     cluster.start_node(leader).await;
-    until(|| cluster.node(leader).status().applied_index > 0).await;
+    soon(async || cluster.node(leader).status().applied_index > 0).await;
     let status = cluster.node(leader).status();
     assert!(status.committed_index >= status.applied_index, "{status:?}");
 }
@@ -167,11 +168,11 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_says_so() {
         matches!(held.await.unwrap(), Err(RaftError::LeaderChanged)),
         "a forwarded write must not wait for the disk"
     );
-    until(|| cluster.node(leader).is_disk_hung()).await;
+    soon(async || cluster.node(leader).is_disk_hung()).await;
     assert!(!cluster.node(leader).status().is_leader && others.iter().all(|i| !cluster.node(*i).is_disk_hung()));
 
     disks[leader].0.send_replace(Syncs::Done);
-    until(|| !cluster.node(leader).is_disk_hung()).await;
+    soon(async || !cluster.node(leader).is_disk_hung()).await;
     cluster.node(leader).read_index().await.unwrap();
     assert_eq!(value(cluster.store(leader), "after").unwrap(), "2");
 }
@@ -206,9 +207,9 @@ async fn followers_confirm_their_leader_while_they_sync_and_know_when_they_are_b
     assert_eq!((node.status().term, cluster.node(first).is_disk_behind()), (term, false));
 
     disks[second].0.send_replace(Syncs::Done);
-    until(|| cluster.node(first).is_disk_behind()).await;
+    soon(async || cluster.node(first).is_disk_behind()).await;
     disks[first].0.send_replace(Syncs::Done);
-    until(|| !cluster.node(first).is_disk_behind()).await;
+    soon(async || !cluster.node(first).is_disk_behind()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -389,7 +390,7 @@ async fn a_snapshot_takes_its_time_on_a_narrow_link() {
     cluster.links.narrow.set(cluster.url(late)).unwrap();
     cluster.start_node(late).await;
     // A read has a deadline of its own, which the transfer may exceed.
-    until(|| cluster.store(late).applied().index >= applied).await;
+    soon(async || cluster.store(late).applied().index >= applied).await;
     cluster.node(late).read_index().await.unwrap();
     assert_eq!(value(cluster.store(late), "first").unwrap(), "1");
 }
@@ -436,25 +437,15 @@ async fn a_snapshot_is_installed_though_its_sender_has_gone() {
     let running = try_start_member_on(Arc::new(disk.clone()), &dir, late, &addresses, 3).await.unwrap();
     cluster.running[late] = Some(running);
     let received = dir.join("member").join("snapshots");
-    until(|| fs::read_dir(&received).unwrap().next().is_some()).await;
+    soon(async || fs::read_dir(&received).unwrap().next().is_some()).await;
     // It is noted in the log before it is installed: that is held.
     let files = disk.0.receiver_count();
     disk.0.send_replace(Syncs::Held);
-    until(|| disk.0.receiver_count() > files).await;
+    soon(async || disk.0.receiver_count() > files).await;
     cluster.crash(leader).await;
     disk.0.send_replace(Syncs::Done);
     timeout(60 * ELECTION, cluster.node(late).read_index()).await.unwrap().unwrap();
     assert_eq!(value(cluster.store(late), "first").unwrap(), "1");
-}
-
-/// Waits for what another thread does and tells nobody.
-async fn until(is_so: impl Fn() -> bool) {
-    let asked = async {
-        while !is_so() {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(240 * ELECTION, asked).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use launch::wait::until;
 use offline::{
     backup::{
         BackupError, Time,
@@ -56,19 +57,10 @@ fn metric(member: &Member, name: &str) -> f64 {
     line.unwrap_or_else(|| panic!("there is no {name}")).parse().unwrap()
 }
 
-async fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "{what}");
-        // A delay: the member is another process, whose metrics and files tell nobody that they change.
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Waits until all that is applied now is archived.
 async fn wait_archived(member: &Member) {
     let applied = metric(member, "etcd_server_proposals_applied_total");
-    wait_until("the log is archived", || metric(member, "pintle_backup_archived_index") >= applied).await;
+    until("the log is archived", async || metric(member, "pintle_backup_archived_index") >= applied).await;
 }
 
 fn restore_to(backups: &Path, goal: Goal, member: Option<u64>, to: &Path) -> Result<Restored, BackupError> {
@@ -127,12 +119,12 @@ async fn any_revision_is_restored_as_a_reader_saw_it() {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let mut member = Member::start_on(dir.path(), client, peer, &flags);
     // Revisions before the first full backup are not covered.
-    wait_until("the first full backup", || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    until("the first full backup", async || metric(&member, "pintle_backup_full_total") >= 1.0).await;
     let recording = Recording::start(&[member.endpoint()], 1);
     for round in 0..4 {
         recording.grow(20).await;
         // The first one after a kill may be of the same entry as the last one before it.
-        wait_until("a new full backup", || metric(&member, "pintle_backup_full_total") >= 2.0).await;
+        until("a new full backup", async || metric(&member, "pintle_backup_full_total") >= 2.0).await;
         match round % 2 {
             0 => assert_eq!(member.stop(), Some(0)),
             _ => {
@@ -142,7 +134,7 @@ async fn any_revision_is_restored_as_a_reader_saw_it() {
         }
         member = Member::start_on(dir.path(), client, peer, &flags);
     }
-    wait_until("a full backup", || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    until("a full backup", async || metric(&member, "pintle_backup_full_total") >= 1.0).await;
     let (seen, written) = recording.stop().await;
     wait_archived(&member).await;
     assert_eq!(member.stop(), Some(0));
@@ -167,24 +159,24 @@ async fn each_member_of_a_cluster_keeps_backups_across_a_leaders_death() {
         members.iter().flatten().all(|member| metric(member, "pintle_backup_full_total") >= 1.0)
     };
     // Revisions before a member's first full backup are not covered.
-    wait_until("the first full backups", || have_full(&members)).await;
+    until("the first full backups", async || have_full(&members)).await;
     let recording = Recording::start(&endpoints, 2);
     let leads =
         |member: &Option<Member>| member.as_ref().is_some_and(|member| metric(member, "etcd_server_is_leader") == 1.0);
     for _ in 0..2 {
         recording.grow(20).await;
-        wait_until("full backups", || have_full(&members)).await;
-        wait_until("a leader", || members.iter().any(leads)).await;
+        until("full backups", async || have_full(&members)).await;
+        until("a leader", async || members.iter().any(leads)).await;
         let leader = members.iter().position(leads).unwrap_or(0);
         let killed = members[leader].take().unwrap();
         killed.signal(libc::SIGKILL);
         drop(killed);
-        wait_until("another leader", || members.iter().any(leads)).await;
+        until("another leader", async || members.iter().any(leads)).await;
         recording.grow(20).await;
         members[leader] = Some(places.start(leader, &flags));
     }
     recording.grow(20).await;
-    wait_until("full backups", || have_full(&members)).await;
+    until("full backups", async || have_full(&members)).await;
     let (seen, written) = recording.stop().await;
     for member in members.into_iter().flatten() {
         wait_archived(&member).await;
@@ -421,7 +413,7 @@ async fn a_start_replaces_the_hard_links_of_an_earlier_release() {
         "--initial-cluster=default=http://127.0.0.1:1".into(),
     ]);
     let _member = start(dir.path(), &flags);
-    wait_until("the link is a copy", || linked.metadata().unwrap().nlink() == 1).await;
+    until("the link is a copy", async || linked.metadata().unwrap().nlink() == 1).await;
     assert_eq!(fs::read(linked).unwrap(), fs::read(original).unwrap());
 }
 
@@ -472,7 +464,7 @@ async fn what_could_not_be_archived_is_a_gap_with_a_reason_and_a_full_backup_beh
     }
     let lost = read_all(&client, 0).await.unwrap().0;
     fs::rename(&away, &backups).unwrap();
-    wait_until("a full backup behind the gap", || metric(&member, "pintle_backup_full_total") == 2.0).await;
+    until("a full backup behind the gap", async || metric(&member, "pintle_backup_full_total") == 2.0).await;
     kv(&client).put(put("after", "1", 0)).await.unwrap();
     wait_archived(&member).await;
 
@@ -480,7 +472,7 @@ async fn what_could_not_be_archived_is_a_gap_with_a_reason_and_a_full_backup_beh
     fs::rename(&backups, &away).unwrap();
     fs::create_dir(&backups).unwrap();
     kv(&client).put(put("after", "2", 0)).await.unwrap();
-    wait_until("a full backup in the new directory", || metric(&member, "pintle_backup_full_total") == 3.0).await;
+    until("a full backup in the new directory", async || metric(&member, "pintle_backup_full_total") == 3.0).await;
     kv(&client).put(put("after", "3", 0)).await.unwrap();
     wait_archived(&member).await;
     let newest = read_all(&client, 0).await.unwrap().0;
@@ -505,7 +497,7 @@ async fn what_was_not_archived_before_a_crash_comes_from_the_raft_log() {
     };
     let member = start("1h");
     let channel = channel(&[member.endpoint()]);
-    wait_until("the first full backup", || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    until("the first full backup", async || metric(&member, "pintle_backup_full_total") >= 1.0).await;
     count_up(&member, 0, || metric(&member, "etcd_debugging_mvcc_current_revision") > 20.0).await;
     // Three leases that end together: several revisions in one entry.
     for id in 1..=3 {
@@ -513,7 +505,7 @@ async fn what_was_not_archived_before_a_crash_comes_from_the_raft_log() {
         LeaseClient::new(channel.clone()).lease_grant(grant).await.unwrap();
         kv(&channel).put(put(format!("lease/{id}"), "1", id)).await.unwrap();
     }
-    wait_until("the leases end", || metric(&member, "etcd_debugging_server_lease_expired_total") >= 3.0).await;
+    until("the leases end", async || metric(&member, "etcd_debugging_server_lease_expired_total") >= 3.0).await;
     kv(&channel).put(put("last", "1", 0)).await.unwrap();
     let mut seen = Seen::new();
     let newest = read_all(&channel, 0).await.unwrap().0;
@@ -522,7 +514,7 @@ async fn what_was_not_archived_before_a_crash_comes_from_the_raft_log() {
     }
     // A full backup flushes the store: what it has applied then, it does not apply again.
     let taken = metric(&member, "pintle_backup_full_total");
-    wait_until("a full backup", || metric(&member, "pintle_backup_full_total") > taken + 1.0).await;
+    until("a full backup", async || metric(&member, "pintle_backup_full_total") > taken + 1.0).await;
     member.signal(libc::SIGKILL);
     drop(member);
 
@@ -556,7 +548,7 @@ async fn a_full_disk_stops_the_archive_and_not_the_member() {
     command.arg(mount.path()).arg(pintle.get_program()).args(pintle.get_args()).args(flags(mount.path(), "1h"));
     let member = Member::start_command(dir.path(), client, peer, command);
     let channel = channel(&[member.endpoint()]);
-    wait_until("the first full backup", || metric(&member, "pintle_backup_full_total") == 1.0).await;
+    until("the first full backup", async || metric(&member, "pintle_backup_full_total") == 1.0).await;
     let write = async || {
         // Random, since the archive is compressed.
         let mut value = vec![0_u8; 64 << 10];
@@ -566,7 +558,7 @@ async fn a_full_disk_stops_the_archive_and_not_the_member() {
     for _ in 0..60 {
         write().await;
     }
-    wait_until("the disk is full", || metric(&member, "pintle_backup_archiving") == 0.0).await;
+    until("the disk is full", async || metric(&member, "pintle_backup_archiving") == 0.0).await;
     write().await;
     assert!(metric(&member, "pintle_backup_queue_bytes") > 0.0);
     let larger = ["mount", "-o", "remount,size=64m"];
@@ -630,11 +622,11 @@ async fn a_member_that_is_sent_a_snapshot_begins_a_chain_behind_it() {
         let catalog = Catalog::read(second_backups.path());
         catalog.is_ok_and(|catalog| catalog.choose(Goal::Revision(revision), None, None).is_ok())
     };
-    wait_until("a full backup behind the snapshot", || is_covered(restored.revision)).await;
+    until("a full backup behind the snapshot", async || is_covered(restored.revision)).await;
     kv(&channel).put(put("after", "1", 0)).await.unwrap();
     let (revision, keys) = read_all(&channel, 0).await.unwrap();
     assert_eq!(revision, restored.revision + 1);
-    wait_until("the log behind it", || is_covered(revision)).await;
+    until("the log behind it", async || is_covered(revision)).await;
     assert_eq!(second.stop(), Some(0));
     drop(first);
 
@@ -651,7 +643,7 @@ async fn a_size_limit_removes_the_oldest_backups_and_keeps_the_newest_state() {
     let (data, backups) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     offline::backup::room::set_limit(backups.path(), LIMIT).unwrap();
     let member = start(data.path(), &flags(backups.path(), "24h"));
-    wait_until("there is a full backup", || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    until("there is a full backup", async || metric(&member, "pintle_backup_full_total") >= 1.0).await;
     let mut client = kv(&channel(&[member.endpoint()]));
     let mut revision = 0;
     // Three times the limit, in a store that compaction keeps small.
@@ -685,7 +677,7 @@ async fn run_and_put(dir: &Path, backups: &Path, takes_base: bool, value: &str) 
     ]);
     let member = start(dir, &flags);
     kv(&channel(&[member.endpoint()])).put(put("key", value, 0)).await.unwrap();
-    wait_until("a full backup", || !takes_base || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    until("a full backup", async || !takes_base || metric(&member, "pintle_backup_full_total") >= 1.0).await;
     assert_eq!(member.stop(), Some(0));
 }
 
@@ -748,10 +740,10 @@ async fn a_clock_that_is_set_back_begins_a_chain() {
 async fn an_emptied_directory_gets_a_full_backup_although_the_chains_number_repeats() {
     let (dir, backups, away) = (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
     let member = start(dir.path(), &flags(backups.path(), "24h"));
-    wait_until("the first full backup", || metric(&member, "pintle_backup_full_total") == 1.0).await;
+    until("the first full backup", async || metric(&member, "pintle_backup_full_total") == 1.0).await;
     let cluster = fs::read_dir(backups.path()).unwrap().next().unwrap().unwrap().path();
     fs::rename(cluster, away.path().join("cluster")).unwrap();
-    wait_until("another full backup", || metric(&member, "pintle_backup_full_total") == 2.0).await;
+    until("another full backup", async || metric(&member, "pintle_backup_full_total") == 2.0).await;
     assert_eq!(member.stop(), Some(0));
     assert_whole(backups.path());
 }

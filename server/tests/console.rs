@@ -1,16 +1,12 @@
 //! The console's data: what it tells, and that it tells nobody what the API would not.
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::process::Command;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use serde_json::{Value, json};
 
 use crate::member::{self, Member, Places, command, free_ports, get_with, post, refusal};
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const PAGE: [&str; 4] = ["", "app.js", "style.css", "icon.svg"];
 
 /// A call of the gateway that must succeed.
@@ -50,15 +46,10 @@ fn history(key: &str) -> String {
 
 /// Asks until the answer is as wanted.
 fn until(ask: impl Fn() -> Value, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
-    loop {
+    launch::wait::poll_blocking(|| {
         let answer = ask();
-        if is_wanted(&answer) {
-            return answer;
-        }
-        assert!(began.elapsed() < PATIENCE, "{answer}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        if is_wanted(&answer) { Ok(answer) } else { Err(answer) }
+    })
 }
 
 #[test]

@@ -203,16 +203,10 @@ async fn a_slow_sync_of_the_log_is_told_of() {
 
 /// Waits until the samples are as they should be.
 fn wait_for(member: &Member, what: &str, is_so: impl Fn(&Samples) -> bool) -> Samples {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    loop {
+    launch::wait::poll_blocking(|| {
         let samples = Samples::of(member);
-        if is_so(&samples) {
-            return samples;
-        }
-        assert!(std::time::Instant::now() < deadline, "{what}: {:#?}", samples.0);
-        // A delay: a member tells nobody that its metrics change, and each look takes its time from what it does.
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+        if is_so(&samples) { Ok(samples) } else { Err(format!("{what}: {:#?}", samples.0)) }
+    })
 }
 
 #[test]

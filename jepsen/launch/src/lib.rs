@@ -1,7 +1,8 @@
-//! How tests and benchmarks start a store. etcd and Pintle are run alike.
+//! How tests and benchmarks start a store, and [`wait`] for a condition. etcd and Pintle are run alike.
 
 mod port;
 mod process;
+pub mod wait;
 
 use std::{
     path::{Path, PathBuf},

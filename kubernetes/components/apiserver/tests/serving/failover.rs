@@ -5,6 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use api_client::{Client, Selection, Token, Trust, WatchEvent, resource::CONFIG_MAPS};
 use apiserver::Fence;
 use http::{Method, Request};
+use launch::wait::until;
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
@@ -118,14 +119,6 @@ async fn serving(host: u8, store: Option<&str>) -> (Server, Client, String) {
     (server, Client::connect(&remote, &trust, Some(Token::Fixed("admin".into()))).unwrap(), url)
 }
 
-async fn eventually(holds: impl AsyncFn() -> bool) {
-    crate::soon(async || {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        holds().await
-    })
-    .await;
-}
-
 /// Whether the Endpoints and the EndpointSlice both list exactly these hosts.
 async fn lists(server: &Server, hosts: &[u8]) -> bool {
     let endpoints = server.get("/api/v1/namespaces/default/endpoints/kubernetes").await.1;
@@ -140,7 +133,7 @@ async fn a_server_without_the_store_sends_its_clients_away_and_returns() {
     let (one, _, url) = serving(1, None).await;
     let relay = Relay::start(&url, true);
     let (two, client, _) = serving(2, Some(&relay.url)).await;
-    eventually(async || lists(&one, &[1, 2]).await).await;
+    until("both servers are listed", async || lists(&one, &[1, 2]).await).await;
     let mut watch = client.watch(&CONFIG_MAPS, &Selection::all().namespace("default"), "").await.unwrap();
     assert!(matches!(watch.next().await, Some(Ok(WatchEvent::Bookmark(_)))), "the initial events end");
     one.create(MAPS, &named("seen")).await;
@@ -158,16 +151,19 @@ async fn a_server_without_the_store_sends_its_clients_away_and_returns() {
     let refused = client.ask(Method::GET, &format!("{MAPS}?resourceVersion=0"), None).await.unwrap_err();
     assert_eq!((refused.code(), refused.retry_after()), (Some(503), Some(Duration::from_secs(1))));
     assert_eq!(client.ask(Method::GET, "/readyz", None).await.unwrap_err().code(), Some(500));
-    eventually(async || lists(&one, &[1]).await).await;
+    until("the second server is not listed", async || lists(&one, &[1]).await).await;
 
     relay.is_cut.send_replace(false);
-    eventually(async || lists(&one, &[1, 2]).await && client.ask(Method::GET, MAPS, None).await.is_ok()).await;
+    until("the second server is back", async || {
+        lists(&one, &[1, 2]).await && client.ask(Method::GET, MAPS, None).await.is_ok()
+    })
+    .await;
 
     two.handle.drain().await;
-    eventually(async || lists(&one, &[1]).await).await;
+    until("the second server is not listed", async || lists(&one, &[1]).await).await;
     assert!(!one.handle.servers().read().await.unwrap().contains(&address(2)));
     // The first server's own registration lapses while it is paused.
-    eventually(async || one.handle.servers().read().await.unwrap() == [address(1)]).await;
+    until("one server is left", async || one.handle.servers().read().await.unwrap() == [address(1)]).await;
     client.ask(Method::GET, MAPS, None).await.expect("it serves until it stops");
 }
 
@@ -179,7 +175,7 @@ async fn a_server_that_misses_an_election_is_dropped_but_upstreams_stays() {
         let value = json!({"kind": "Endpoints", "apiVersion": "v1", "metadata": metadata}).to_string();
         store.put(client::Put::new(format!("/registry/masterleases/{}", address(host)), value)).await.unwrap();
     }
-    eventually(async || lists(&one, &[1, 3]).await).await;
+    until("the third server is listed", async || lists(&one, &[1, 3]).await).await;
 }
 
 #[tokio::test]

@@ -42,6 +42,7 @@ use api_client::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
+use launch::wait::soon;
 use serde_json::{Value, json};
 use server::Server;
 
@@ -89,14 +90,4 @@ fn pod(name: &str) -> Value {
 async fn first_event(mut watch: Response<Body>) -> Value {
     let chunk = watch.frame().await.unwrap().unwrap().into_data().unwrap();
     serde_json::Deserializer::from_slice(&chunk).into_iter().next().unwrap().unwrap()
-}
-
-/// Polls until `holds` is true. Roles and policies take effect asynchronously, with no event to wait for.
-async fn soon(holds: impl AsyncFn() -> bool) {
-    let polling = async {
-        while !holds().await {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(60), polling).await.expect("it holds in time");
 }

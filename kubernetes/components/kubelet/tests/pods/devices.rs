@@ -57,7 +57,7 @@ pub async fn run(mut options: Options) {
     running.await.unwrap().unwrap();
 
     let (running, stop) = start();
-    until("the kubelet removes the plugin's socket", || !plugin.socket.exists()).await;
+    until("the kubelet removes the plugin's socket", async || !plugin.socket.exists()).await;
     a_pod_that_waits_for_its_plugin_is_preempted(api).await;
     let plugin = a_running_pod_keeps_its_device(api).await;
     a_pod_gets_what_force_deleted_pods_had(api).await;
@@ -72,7 +72,7 @@ pub async fn run(mut options: Options) {
     ["gpu", "successor"].into_iter().for_each(|name| api.delete("pods", name));
     create_with(api, "heir", json!({GPU: "2"}));
     let (running, stop) = start();
-    until("the pod waits for the plugin", || api.has_event("heir", "AdmissionPostponed")).await;
+    until("the pod waits for the plugin", async || api.has_event("heir", "AdmissionPostponed")).await;
     let _plugin = FakePlugin::start(Path::new(PLUGINS), GPU, &GPUS).await;
     assert_eq!(outcome(api, "heir").await, "Running");
     stop.cancel();
@@ -113,7 +113,7 @@ fn read(name: &str, file: &str) -> String {
 
 async fn node_has(api: &Api, resource: &str, amount: &str) {
     let has = || api.get("nodes", "test").unwrap_or_default()["status"]["allocatable"][resource] == amount;
-    until(&format!("the node has {amount} of {resource}"), has).await;
+    until(&format!("the node has {amount} of {resource}"), async || has()).await;
 }
 
 async fn a_pod_gets_its_device(api: &Api) -> FakePlugin {
@@ -128,7 +128,7 @@ async fn a_pod_gets_its_device(api: &Api) -> FakePlugin {
     create_with(api, "gpu", json!({GPU: "1"}));
     assert_eq!(outcome(api, "gpu").await, "Running");
     // Until the runtime has executed the command, the process has the runtime's environment.
-    until("the container has its variables", || read("gpu", "environ").contains("GPUS=g0\0")).await;
+    until("the container has its variables", async || read("gpu", "environ").contains("GPUS=g0\0")).await;
     assert!(read("gpu", "environ").contains("FROM_CDI=yes\0"));
     assert!(Path::new(&format!("/proc/{}/root/dev/g0", process("gpu"))).exists());
 
@@ -154,7 +154,7 @@ async fn a_pod_that_waits_for_its_plugin_is_preempted(api: &Api) {
     let requests = json!({"memory": (machine_memory() / 100 * 55).to_string()});
     let resources = json!({"requests": requests, "limits": {GPU: "1"}});
     create(api, "waiting", json!({"containers": [{"name": "c", "resources": resources}]}));
-    until("the pod waits for the plugin", || api.has_event("waiting", "AdmissionPostponed")).await;
+    until("the pod waits for the plugin", async || api.has_event("waiting", "AdmissionPostponed")).await;
     let containers = json!([{"name": "c", "resources": {"requests": requests}}]);
     create(api, "urgent", json!({"containers": containers, "priority": 2_000_000_000}));
     assert_eq!([outcome(api, "waiting").await, outcome(api, "urgent").await], ["Preempting", "Running"]);
@@ -202,8 +202,8 @@ async fn a_guaranteed_pod_has_its_cpu_alone(api: &Api) {
     create_with(api, "pinned", json!({"cpu": "1", "memory": "50Mi"}));
     assert_eq!(outcome(api, "pinned").await, "Running");
     assert!(cpus("pinned").parse::<u32>().is_ok(), "{}", cpus("pinned"));
-    until("the shared CPUs shrink", || cpus("gpu") != all).await;
+    until("the shared CPUs shrink", async || cpus("gpu") != all).await;
     assert_ne!(cpus("gpu"), cpus("pinned"));
     ctr(&["tasks", "kill", "-s", "KILL", &in_runtime("pinned", "container")[0]]);
-    until("the shared CPUs grow", || cpus("gpu") == all).await;
+    until("the shared CPUs grow", async || cpus("gpu") == all).await;
 }

@@ -13,6 +13,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use kubelet::Options;
 use schema::{Object, ObjectExt};
 use serde_json::json;
+use testkit::until;
 use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
@@ -131,24 +132,10 @@ fn create(api: &Api, name: &str, mut spec: Object) {
     api.put("pods", json!({"metadata": {"name": name, "uid": uid(name)}, "spec": spec}));
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let end = tokio::time::Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(tokio::time::Instant::now() < end, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 async fn pod(api: &Api, name: &str, wanted: impl Fn(&Object) -> bool) -> Object {
-    let end = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        let pod = api.get("pods", name).unwrap();
-        if wanted(&pod) {
-            return pod;
-        }
-        assert!(tokio::time::Instant::now() < end, "timed out: {name} is {:#}", pod["status"]);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let current = || api.get("pods", name).unwrap();
+    let status = std::fmt::from_fn(|f| write!(f, "{name} is {:#}", current()["status"]));
+    testkit::eventually(status, async || Some(current()).filter(&wanted)).await
 }
 
 /// `Running`, the reason why the pod was rejected, or the reason and message of its first container's failure to start.
@@ -230,7 +217,7 @@ async fn a_probe_waits_for_the_start_of_later_containers(api: &Api) {
         {"name": "absent", "image": "absent:test", "imagePullPolicy": "Never"},
     ]);
     create(api, "incomplete", json!({"containers": containers}));
-    until("the probe fails", || api.has_event("incomplete", "Unhealthy")).await;
+    until("the probe fails", async || api.has_event("incomplete", "Unhealthy")).await;
     api.delete("pods", "incomplete");
 }
 
@@ -241,7 +228,7 @@ async fn a_dead_sandbox_gives_back_its_address(api: &Api) {
     }
     only_lease(api, 2).await;
     // The sandbox before the current one holds the container that `logs --previous` shows.
-    until("old sandboxes are removed", || in_runtime("networked", "sandbox").len() == 2).await;
+    until("old sandboxes are removed", async || in_runtime("networked", "sandbox").len() == 2).await;
     assert_eq!(in_runtime("networked", "container").len(), 2);
 }
 
@@ -261,7 +248,8 @@ async fn a_private_image_needs_credentials(api: &Api) {
     assert_eq!(start("sibling", "app", "Never", json!([{"name": "login"}])).await, "Running");
     let stranger = start("stranger", "app", "IfNotPresent", json!([{"name": "absent"}])).await;
     assert!(stranger.contains("ErrImagePull"), "{stranger}");
-    until("the missing secret is reported", || api.has_event("stranger", "FailedToRetrieveImagePullSecret")).await;
+    until("the missing secret is reported", async || api.has_event("stranger", "FailedToRetrieveImagePullSecret"))
+        .await;
     assert!(!api.has_event("owner", "FailedToRetrieveImagePullSecret"));
 
     fs::write(Path::new(ROOT).join("kubelet/config.json"), config(&format!("{server}/base"))).unwrap();
@@ -278,18 +266,18 @@ async fn a_pull_outlasts_its_pod(api: &Api) {
     };
     registry::STALLS.send_replace(true);
     create(api, "impatient", spec("IfNotPresent"));
-    until("the pull begins", || registry::STALLS.receiver_count() > 0).await;
+    until("the pull begins", async || registry::STALLS.receiver_count() > 0).await;
     api.delete("pods", "impatient");
-    until("the pod is removed", || in_runtime("impatient", "sandbox").is_empty()).await;
+    until("the pod is removed", async || in_runtime("impatient", "sandbox").is_empty()).await;
     assert!(registry::STALLS.receiver_count() > 0, "the pull was cancelled");
     registry::STALLS.send_replace(false);
-    until("the image arrives", || ctr(&["images", "ls", "-q"]).contains(&image)).await;
+    until("the image arrives", async || ctr(&["images", "ls", "-q"]).contains(&image)).await;
     create(api, "successor", spec("Never"));
     pod(api, "successor", |pod| pod["status"]["phase"] == "Running").await;
 }
 
 async fn a_pod_follows_a_new_node_label(api: &Api) {
-    until("the node registers", || api.get("nodes", "test").is_some()).await;
+    until("the node registers", async || api.get("nodes", "test").is_some()).await;
     api.change("nodes", "test", |node| node["metadata"]["labels"]["disk"] = "ssd".into());
     create(api, "selective", json!({"nodeSelector": {"disk": "ssd"}}));
     create(api, "misplaced", json!({"nodeSelector": {"disk": "hdd"}}));
@@ -303,7 +291,7 @@ async fn an_evicted_pod_fails_last_and_leaves_nothing(api: &Api) {
     let failed = pod(api, "writer", |pod| pod["status"]["phase"] == "Failed").await;
     let exit_code = |pod: &Object| pod.int(&format!("{FIRST}/state/terminated/exitCode"));
     assert_eq!((failed.text("/status/reason"), exit_code(&failed)), ("Evicted", Some(137)));
-    until("the evicted pod's sandbox is removed", || in_runtime("writer", "sandbox").is_empty()).await;
+    until("the evicted pod's sandbox is removed", async || in_runtime("writer", "sandbox").is_empty()).await;
     assert!(in_runtime("writer", "container").is_empty());
     assert!(!Path::new(ROOT).join(format!("logs/default_writer_{}", uid("writer"))).exists());
     assert_eq!(exit_code(&api.get("pods", "writer").unwrap()), Some(137));
@@ -319,7 +307,7 @@ async fn an_eviction_shortens_a_running_grace_period(api: &Api) {
     api.change("pods", "overdue", |pod| pod["spec"]["activeDeadlineSeconds"] = 1.into());
     let failed = pod(api, "overdue", |pod| pod["status"]["phase"] == "Failed").await;
     assert_eq!(failed.text("/status/reason"), "DeadlineExceeded");
-    until("the eviction is recorded", || api.has_event("overdue", "Evicted")).await;
+    until("the eviction is recorded", async || api.has_event("overdue", "Evicted")).await;
 }
 
 async fn readiness_is_reported_during_a_hook(api: &Api) {
@@ -330,7 +318,7 @@ async fn readiness_is_reported_during_a_hook(api: &Api) {
     let hooked = json!({"name": "b", "lifecycle": {"postStart": {"sleep": {"seconds": 1000}}}});
     let volumes = json!([{"name": "v", "hostPath": {"path": directory}}]);
     create(api, "hooked", json!({"containers": [probed, hooked], "volumes": volumes}));
-    until("the hook's container is created", || in_runtime("hooked", "container").len() == 2).await;
+    until("the hook's container is created", async || in_runtime("hooked", "container").len() == 2).await;
     fs::write(directory.join("ok"), "").unwrap();
     pod(api, "hooked", |pod| pod.flag(&format!("{FIRST}/ready"))).await;
     fs::remove_file(directory.join("ok")).unwrap();
@@ -343,7 +331,7 @@ async fn a_log_is_rotated_during_a_hook(api: &Api) {
     let lifecycle = json!({"postStart": {"sleep": {"seconds": 1000}}});
     create(api, "loud", json!({"containers": [{"name": "c", "command": command, "lifecycle": lifecycle}]}));
     let directory = Path::new(ROOT).join(format!("logs/default_loud_{}/c", uid("loud")));
-    until("the log is rotated", || fs::read_dir(&directory).is_ok_and(|files| files.count() > 1)).await;
+    until("the log is rotated", async || fs::read_dir(&directory).is_ok_and(|files| files.count() > 1)).await;
 }
 
 /// Only the pod's status changes here, as when the kubelet's own update comes back.

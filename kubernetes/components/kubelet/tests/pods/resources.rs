@@ -69,7 +69,7 @@ pub async fn the_resize_is_still_deferred(api: &Api) {
 }
 
 pub async fn a_critical_pod_evicts_another(api: &Api) {
-    until("the node registers", || api.get("nodes", "test").is_some()).await;
+    until("the node registers", async || api.get("nodes", "test").is_some()).await;
     let cpus = api.get("nodes", "test").unwrap()["status"]["allocatable"]["cpu"].clone();
     let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpus}}}]);
     create(api, "large", json!({"containers": containers}));

@@ -34,14 +34,14 @@ pub async fn running_and_waiting_pods_are_ended(options: Options) {
     let stop = CancellationToken::new();
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
     let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
-    until("the short delay is reported", || api.has_event("test", "ShutdownDelayTooShort")).await;
+    until("the short delay is reported", async || api.has_event("test", "ShutdownDelayTooShort")).await;
     let exiting = json!({"name": "c", "command": ["sh", "-c", "exit 0"]});
     create(api, "long-done", json!({"restartPolicy": "Never", "containers": [exiting]}));
     pod(api, "long-done", |pod| pod["status"]["phase"] == "Succeeded").await;
     create(api, "interrupted", json!({}));
     create(api, "too-late", json!({"containers": [{"name": "c", "resources": {"limits": {GPU: "1"}}}]}));
     assert_eq!(outcome(api, "interrupted").await, "Running");
-    until("the pod waits for the plugin", || api.has_event("too-late", "AdmissionPostponed")).await;
+    until("the pod waits for the plugin", async || api.has_event("too-late", "AdmissionPostponed")).await;
 
     fs::write(Path::new(DIRECTORY).join("shutdown"), "").unwrap();
     assert_eq!(outcome(api, "too-late").await, "NodeShutdown");

@@ -1,11 +1,9 @@
 use std::net::{Ipv6Addr, SocketAddrV6};
 
 use socket2::{Domain, Protocol, Socket, Type};
+use testkit::poll_blocking;
 
-use crate::{
-    host::Host,
-    world::{World, eventually},
-};
+use crate::{host::Host, world::World};
 
 /// Advertises the router on its `eth0` until the node has a default route through `interface`.
 fn advertise(router: &Host, node: &Host, interface: &str) {
@@ -15,7 +13,7 @@ fn advertise(router: &Host, node: &Host, interface: &str) {
     let all_nodes = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, index);
     let socket = router.run(|| Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap());
     socket.set_multicast_hops_v6(255).unwrap();
-    eventually(|| {
+    poll_blocking(|| {
         socket.send_to(&ADVERTISEMENT, &all_nodes.into()).map_err(|error| error.to_string())?;
         has_default_route(node, interface).then_some(()).ok_or(format!("no default route through {interface}"))
     });

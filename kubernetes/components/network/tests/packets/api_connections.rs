@@ -4,8 +4,9 @@ use std::{
 };
 
 use serde_json::json;
+use testkit::poll_blocking;
 
-use crate::world::{World, eventually};
+use crate::world::World;
 
 #[test]
 fn a_connection_to_an_api_server_that_has_left_is_reset() {
@@ -35,6 +36,6 @@ fn a_connection_to_an_api_server_that_has_left_is_reset() {
     let mut connection = world.first.run(|| TcpStream::connect("10.96.0.1:443").unwrap());
 
     servers(&["10.1.0.3"]);
-    let error = eventually(|| connection.write(b"x").err().ok_or_else(|| "the connection is open".to_owned()));
+    let error = poll_blocking(|| connection.write(b"x").err().ok_or_else(|| "the connection is open".to_owned()));
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }

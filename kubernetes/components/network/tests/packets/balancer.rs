@@ -1,7 +1,8 @@
 use schema::ObjectExt;
 use serde_json::json;
+use testkit::poll_blocking;
 
-use crate::world::{World, eventually};
+use crate::world::World;
 
 #[test]
 fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
@@ -19,7 +20,7 @@ fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
         "Warning b: port 80/TCP of the nodes belongs to default/a",
         "Warning c: port 8472/TCP of the nodes is reserved for the nodes themselves",
     ];
-    eventually(|| {
+    poll_blocking(|| {
         let events = world.api.list("events");
         let text = |it: &schema::Object| {
             format!("{} {}: {}", it.text("/type"), it.text("/involvedObject/name"), it.text("/message"))

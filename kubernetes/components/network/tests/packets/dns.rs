@@ -11,10 +11,11 @@ use hickory_proto::{
 };
 use network::dns::{Options, Resolvers};
 use serde_json::{Value, json};
+use testkit::poll_blocking;
 
 use crate::{
     host::Host,
-    world::{World, datagram, eventually},
+    world::{World, datagram},
 };
 
 fn query(name: &str, kind: RecordType, size: Option<u16>) -> Vec<u8> {
@@ -39,7 +40,7 @@ fn receive(socket: &UdpSocket) -> Result<(Message, usize), String> {
 
 /// Repeats the query until the response has an answer.
 fn query_until_answered(host: &Host, query: &[u8]) -> (Message, usize) {
-    eventually(|| {
+    poll_blocking(|| {
         let socket = client(host, Duration::from_secs(10));
         socket.send(query).map_err(|error| error.to_string())?;
         receive(&socket).and_then(|got| if got.0.answers.is_empty() { Err(format!("{}", got.0)) } else { Ok(got) })
@@ -48,7 +49,7 @@ fn query_until_answered(host: &Host, query: &[u8]) -> (Message, usize) {
 
 /// Waits until the cluster's DNS server responds to this host, or until it does not.
 pub fn expect_dns(host: &Host, responds: bool) {
-    eventually(|| {
+    poll_blocking(|| {
         let socket = client(host, Duration::from_secs(1));
         let sent = socket.send(&query("dns-version.cluster.local.", RecordType::TXT, None));
         let got = sent.is_ok() && receive(&socket).is_ok();
@@ -236,7 +237,7 @@ fn stub_domains_hosts_and_upstreams_change_while_the_server_runs() {
         Ok(response.answers.last().map_or(response.metadata.response_code.to_string(), |last| last.data.to_string()))
     };
     let expect =
-        |name, expected: &str| eventually(|| ask(name).and_then(|got| (got == expected).then_some(()).ok_or(got)));
+        |name, expected: &str| poll_blocking(|| ask(name).and_then(|got| (got == expected).then_some(()).ok_or(got)));
     let configure = |data: Value| {
         let metadata = json!({"namespace": "kube-system", "name": "rudder-dns"});
         world.api.put("configmaps", json!({"metadata": metadata, "data": data}));

@@ -6,6 +6,8 @@ use std::{
     thread,
 };
 
+use testkit::poll_blocking;
+
 type Job = Box<dyn FnOnce() + Send>;
 
 pub struct Host {
@@ -99,7 +101,7 @@ impl Host {
 
     /// Waits until the script succeeds.
     pub fn eventually(&self, script: &str) {
-        crate::world::eventually(|| match self.try_sh(script) {
+        crate::poll_blocking(|| match self.try_sh(script) {
             (_, true) => Ok(()),
             (output, false) => Err(format!("{script}\n{output}")),
         });

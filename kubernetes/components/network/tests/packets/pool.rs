@@ -2,12 +2,13 @@
 
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::poll_blocking;
 use testkit_api::Api;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     host::Host,
-    world::{eventually, expect, serve, start},
+    world::{expect, serve, start},
 };
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -57,7 +58,7 @@ impl Lan {
                 .then_some(holder)
                 .ok_or(format!("{holder}, {known}"))
         };
-        eventually(|| holder(ADDRESSES[1]).and_then(|_| holder(ADDRESSES[0])))
+        poll_blocking(|| holder(ADDRESSES[1]).and_then(|_| holder(ADDRESSES[0])))
     }
 }
 
@@ -115,7 +116,7 @@ fn an_address_follows_its_endpoint_leaves_a_lost_node_and_has_one_holder_after_a
     for node in &lan.nodes {
         node.eventually("! ip address | grep 'metric 179'");
     }
-    eventually(|| {
+    poll_blocking(|| {
         let events = api.list("events");
         let is_it =
             |event: &schema::Object| event.text("/message").ends_with("203.0.113.1 is in no subnet of this machine");

@@ -1,4 +1,5 @@
 use serde_json::json;
+use testkit::poll_blocking;
 use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
@@ -136,7 +137,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     stranger.eventually("busybox ping -c 1 -W 1 10.0.1.7");
     api.put("nodes", json!({"metadata": {"name": "third"}, "status": addresses(9)}));
     socket.set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
-    let received = crate::world::eventually(|| {
+    let received = crate::poll_blocking(|| {
         send("as a node");
         datagram(&socket).map_err(|error| error.to_string())
     });

@@ -1,8 +1,9 @@
 use std::{collections::BTreeSet, net::UdpSocket, time::Duration};
 
 use serde_json::json;
+use testkit::poll_blocking;
 
-use crate::world::{World, datagram, eventually, expect, request, serve};
+use crate::world::{World, datagram, expect, request, serve};
 
 #[test]
 fn services_are_reached_from_pods_the_node_and_outside() {
@@ -153,7 +154,7 @@ fn an_external_ip_does_not_take_the_ports_of_the_nodes() {
     world.api.merge("nodes", "node", json!({"metadata": {"annotations": {"rudder.io/ingress": "serving"}}}));
     expect(&world.outside, "192.168.7.1:80", "refused");
     let has_event = || world.api.list("events").iter().any(|event| event["reason"] == "PortUnavailable");
-    eventually(|| has_event().then_some(()).ok_or("no event".into()));
+    poll_blocking(|| has_event().then_some(()).ok_or("no event".into()));
 }
 
 #[test]
@@ -323,7 +324,7 @@ fn a_udp_flow_follows_an_address_that_comes_and_returns() {
         expect(&world.outside, "10.96.0.1:80", &format!("{name} 10.1.0.1"));
         send();
         world.service(spec(&["192.168.7.1"]), &[endpoint]);
-        eventually(|| {
+        poll_blocking(|| {
             send();
             let answer = datagram(&socket).map_err(|error| error.to_string())?;
             if answer.starts_with(name.as_bytes()) { Ok(()) } else { Err(format!("{name} does not answer")) }
@@ -372,7 +373,7 @@ fn a_new_process_takes_over_the_tables_without_breaking_or_refusing_a_connection
     world.api.put("pods", crate::world::pod("late", &["10.1.0.77"]));
     world.proxy();
     world.policies();
-    eventually(|| {
+    poll_blocking(|| {
         (0..20).for_each(|_| assert_eq!(request(&world.second, "10.96.0.1:80"), "first 10.1.0.3"));
         let script =
             "nft list set ip rudder-services cluster-ips | grep 0.77; nft list set ip rudder-policies pods | grep 0.77";

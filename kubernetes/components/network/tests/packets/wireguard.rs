@@ -9,12 +9,13 @@ use std::{
 use network::WireGuardKey;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
+use testkit::poll_blocking;
 use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     host::Host,
-    world::{datagram, eventually, expect, node_options, request, serve, start},
+    world::{datagram, expect, node_options, request, serve, start},
 };
 
 /// Node N is 10.0.1.N and fd00:7::N. Its one pod is 10.1.N.2 and fd00:1:0:N::2.
@@ -126,7 +127,7 @@ impl Capture {
         };
         send(&first.pod, text, "10.1.2.2:8080");
         send(&first.pod, text, "[fd00:1:0:2::2]:8080");
-        eventually(|| {
+        poll_blocking(|| {
             send(&first.host, &end, "10.0.1.2:9");
             send(&first.host, &end, "[fd00:7::2]:9");
             self.has(&end).then_some(()).ok_or("the capture is behind".into())
@@ -258,7 +259,7 @@ fn with_wireguard_no_pod_traffic_is_sent_or_accepted_in_plain_text() {
     first.host.eventually("! ip link show rudder-wg && ! nft list table ip rudder-tunnel");
     connected(&first, &second);
     first.pod.eventually("ip link show eth0 | grep 'mtu 1500'");
-    eventually(|| match json!(api.list("nodes")).to_string() {
+    poll_blocking(|| match json!(api.list("nodes")).to_string() {
         nodes if nodes.contains("wireguard") => Err(nodes),
         _ => Ok(()),
     });
@@ -314,6 +315,6 @@ fn through_the_tunnel(api: &Api, wire: &Capture, first: &mut Node, second: &mut 
     let nodes = api.list("nodes");
     second.stop();
     api.delete("nodes", "second");
-    eventually(|| (request(&second.pod, "10.1.1.2:8080") == "nothing").then_some(()).ok_or("it is a peer".into()));
+    poll_blocking(|| (request(&second.pod, "10.1.1.2:8080") == "nothing").then_some(()).ok_or("it is a peer".into()));
     api.put("nodes", nodes.into_iter().find(|node| node["metadata"]["name"] == "second").unwrap());
 }

@@ -10,7 +10,7 @@ use std::{
     io::{ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream, UdpSocket},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use api_client::Client;
@@ -21,6 +21,7 @@ use network::{
     services::Options,
 };
 use serde_json::{Value, json};
+use testkit::poll_blocking;
 use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
@@ -37,8 +38,6 @@ pub struct World {
     pub files: tempfile::TempDir,
     pub stop: CancellationToken,
 }
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
     pub fn new() -> Self {
@@ -258,19 +257,8 @@ pub fn request(host: &Host, address: &str) -> String {
 
 /// Retries until the response is as expected, since the node applies changes asynchronously.
 pub fn expect(host: &Host, address: &str, expected: &str) {
-    eventually(|| match request(host, address) {
+    poll_blocking(|| match request(host, address) {
         got if got == expected => Ok(()),
         got => Err(format!("{address} responds {got:?}, not {expected:?}")),
     });
-}
-
-pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(reason) => assert!(start.elapsed() < TIMEOUT, "{reason}"),
-        }
-        thread::sleep(Duration::from_millis(50));
-    }
 }
