@@ -1,7 +1,5 @@
 //! What a command shows and asks on the terminal.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`confirm`] | the prompt before a command that cannot be undone |

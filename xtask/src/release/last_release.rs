@@ -46,7 +46,7 @@ impl LastRelease {
     }
 
     /// The root of its source, which is extracted at the first use.
-    pub fn source(&self) -> Result<PathBuf> {
+    fn source(&self) -> Result<PathBuf> {
         let source = self.directory.join("source");
         if !source.exists() {
             let archive = self.directory.join("source.tar");
@@ -62,7 +62,7 @@ impl LastRelease {
     }
 
     /// In the current build directory, cargo would mistake one tree's crates for the other's if their versions are equal.
-    pub fn target(&self) -> PathBuf {
+    fn target(&self) -> PathBuf {
         self.directory.join("target")
     }
 

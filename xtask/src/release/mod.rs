@@ -1,9 +1,7 @@
 //! `script/release`: builds the packages once, and runs the checks that are too slow for `script/test`.
 
-mod exports;
 mod last_release;
 mod options;
-mod signatures;
 
 use std::{
     fs,
@@ -75,7 +73,6 @@ impl Release {
         }
         match step {
             Step::Dependencies | Step::Features | Step::MinimumRust => return Ok(()),
-            Step::Exports => return LastRelease::find(&self.directory).map(drop),
             Step::Package => {
                 let changes = command::output(Command::new("git").args(["status", "--porcelain"]))?;
                 ensure!(changes.is_empty(), "the programs would name a commit that lacks the uncommitted changes");
@@ -112,10 +109,6 @@ impl Release {
             }
             Step::Features => self.check_without_store(),
             Step::MinimumRust => self.check_with_minimum_rust(),
-            Step::Exports => {
-                setup(&["--release", "cargo-semver-checks"])?;
-                exports::compare(&LastRelease::find(&self.directory)?)
-            }
             Step::Package => {
                 // No later step may take the programs of an earlier run for those of this one.
                 command::remove_directory(&self.packages())?;

@@ -10,7 +10,6 @@ pub enum Step {
     Dependencies,
     Features,
     MinimumRust,
-    Exports,
     Package,
     Distributions,
     Upgrade,
@@ -21,11 +20,10 @@ pub enum Step {
     Record,
 }
 
-const STEPS: [(Step, &str, &str); 12] = [
+const STEPS: [(Step, &str, &str); 11] = [
     (Step::Dependencies, "dependencies", "cargo deny: advisories, licences and sources"),
     (Step::Features, "features", "Rudder and its tests compile without the embedded store"),
     (Step::MinimumRust, "minimum-rust", "everything compiles with the Rust version that Cargo.toml declares"),
-    (Step::Exports, "exports", "the crates still export what the last release did"),
     (Step::Package, "package", "builds the programs and packages for x86-64 and arm64, which the next steps test"),
     (Step::Distributions, "distributions", "all kinds of package in a container, and the programs on glibc 2.28"),
     (Step::Upgrade, "upgrade", "a rolling upgrade from the last release"),
@@ -116,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_misspelt_step_or_a_missing_path_is_refused() {
-        assert_eq!(parse("export").unwrap_err().to_string(), "export is no step or option; see --help");
+        assert_eq!(parse("feature").unwrap_err().to_string(), "feature is no step or option; see --help");
         assert_eq!(parse("--source").unwrap_err().to_string(), "--source needs a path");
     }
 }

@@ -20,7 +20,7 @@
 //! | [`task`] | what a server asks of a node, and the outcome |
 //! | [`state`] | a volume's state in its PersistentVolume |
 //!
-//! This crate does no I/O of its own: the kubelet supplies the [file system](disk::Files). It is internal to Rudder.
+//! This crate does no I/O of its own: the kubelet supplies the [file system](disk::Files).
 
 pub mod disk;
 pub mod generation;

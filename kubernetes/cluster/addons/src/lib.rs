@@ -1,7 +1,5 @@
 //! What Rudder adds to a cluster through the API. Everything here is an ordinary API client.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`remove`] | removes the objects of a disabled part |

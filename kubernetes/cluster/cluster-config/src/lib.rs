@@ -4,8 +4,6 @@
 //! config_file ─> options (Rudder's flags) ─> parts (each component's own settings)
 //! ```
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`config_file`] | the configuration file, whose keys are the flags; the line that an error is about |

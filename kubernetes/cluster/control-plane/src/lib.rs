@@ -1,8 +1,6 @@
 //! A server: its store, its place among the other servers, the cluster's keys, and the components that it leads.
 //! The order in which they start and stop is in `rudder/src/server/`.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`join`], [`recover`], [`replace_authority`] | the commands that change what the next start is |

@@ -1,7 +1,5 @@
 //! The cluster's keys as files in a `pki` directory, and the certificates and kubeconfigs that they issue.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`generation`] | the keys that a running server uses, as they change |

@@ -1,8 +1,6 @@
 //! The decisions of a machine's lifecycle, as pure plans. The caller observes the disk, the store and the other servers.
 //! A plan turns that into an action, or into a [`Refusal`] that names its cures, before anything is changed.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`disk`] | the identity record and the store, as a machine finds them |

@@ -1,7 +1,5 @@
 //! What runs on every machine of a cluster, and how a worker joins and finds its servers.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`removal`] | takes the node's pods and network off the machine |

@@ -1,8 +1,6 @@
 //! Runs one component alone, with upstream's name and flags: `rudder apiserver …`, or the program invoked as
 //! `kube-apiserver`. `--apiserver-arg` and its siblings take the same flags.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`api_server`], [`controller_manager`], [`scheduler`], [`proxy`] | each component's flags, and its start |

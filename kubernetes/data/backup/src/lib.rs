@@ -5,8 +5,6 @@
 //! pki/ ─> keeper ─> <backup-dir>/<series>/keys-<time>.json      ─┴─> s3::mirror ─> s3://bucket/prefix/<series>/
 //! ```
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`keeper`] | what a running server does besides its store |

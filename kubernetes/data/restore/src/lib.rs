@@ -1,7 +1,5 @@
 //! The commands that read the backups of a cluster, and bring back all of it or single objects.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |

@@ -1,7 +1,5 @@
 //! Where backups are kept: a directory or a bucket, the series and keys in it, and the settings that name it.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`place`], [`source`], [`moment`] | a directory or a bucket; those that a command reads; the moment that it asks for |

@@ -8,8 +8,6 @@
 //! The annotation `rudder.io/node`, and never a label, says which node a volume is on, because a node can change its
 //! own labels. A server records the id of the repository in the volume before it hands out a task that needs one.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`settings`] | what the flags say about volumes |

@@ -3,8 +3,6 @@
 //! It needs no privileges, writes only below one temporary directory, and reads none of the machine's settings. Its
 //! keys are always new, also in a copy of a real cluster.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | `cluster` | starts the store, the API server, the controllers and the scheduler |

@@ -1,7 +1,5 @@
 //! Finds what is wrong with a machine or a cluster. It changes nothing.
 //!
-//! This crate is internal to Rudder: what it exports may change in any release.
-//!
 //! | module | job |
 //! |---|---|
 //! | [`doctor`] | `rudder doctor`: a machine, before or after the start |
