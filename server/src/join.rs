@@ -12,6 +12,7 @@ use crate::{
     identity::Identity,
     peer_http::{CLUSTER_HEADER, PeerHttp},
     urls::{self, Url},
+    version::skew::pintle_version,
 };
 
 /// For one member's answer, as in etcd.
@@ -80,6 +81,8 @@ pub enum JoinError {
         "incompatible with current running cluster: its members run etcd, not Pintle, and the two do not form a cluster together"
     )]
     Etcd,
+    #[error(transparent)]
+    Skew(#[from] version_skew::Skew),
     #[error("membership: too many learner members in cluster: --max-learners={0}")]
     TooManyLearners(usize),
 }
@@ -122,11 +125,12 @@ pub async fn join(config: &Config, http: &PeerHttp) -> Result<Joined, JoinError>
             }
         };
         match find_self(config, &cluster) {
-            Ok(own) if runs_pintle(http, url).await => {
+            Ok(own) => {
+                let version = pintle_version(http, url.as_str(), ANSWER_WITHIN).await.ok_or(JoinError::Etcd)?;
+                version_skew::check(&format!("the member at {url}"), &version)?;
                 let identity = Identity { member: own, cluster: cluster.id, name: config.name.clone(), has_log: false };
                 return Ok(Joined { identity, members: cluster.members.into_iter().map(member).collect() });
             }
-            Ok(_) => return Err(JoinError::Etcd),
             // One that lags does not know yet that this member was added: the next may.
             Err(error @ (JoinError::Count { .. } | JoinError::NoMatch { .. })) => {
                 tracing::warn!(%url, %error, "a member's list of members does not agree with the flags");
@@ -143,11 +147,6 @@ async fn ask(http: &PeerHttp, url: &Url) -> Result<Cluster, String> {
     let members = answer.json()?;
     let id = answer.headers.get(CLUSTER_HEADER).and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
     Ok(Cluster { id: ClusterId(id.ok_or("the answer names no cluster")?), members })
-}
-
-async fn runs_pintle(http: &PeerHttp, url: &Url) -> bool {
-    let Ok(answer) = http.get(url.as_str(), "/version", ANSWER_WITHIN).await else { return false };
-    answer.json::<serde_json::Value>().is_ok_and(|version| version.get("pintle").is_some())
 }
 
 /// Each member of the cluster is in the flags with its URLs; gives the id of the one that the flags say is this.
@@ -242,10 +241,10 @@ mod tests {
     }
 
     /// Answers as a member that knows of these members.
-    async fn serve(listener: tokio::net::TcpListener, cluster: Cluster) {
+    async fn serve(listener: tokio::net::TcpListener, cluster: Cluster, version: &'static str) {
         let members =
             move || async move { ([(CLUSTER_HEADER, cluster.id.to_string())], Json(cluster.members.clone())) };
-        let version = || async { Json(serde_json::json!({ "pintle": "0" })) };
+        let version = move || async move { Json(serde_json::json!({ "pintle": version })) };
         let routes = axum::Router::new().route("/members", get(members)).route("/version", get(version));
         axum::serve(listener, routes).await.unwrap();
     }
@@ -260,9 +259,20 @@ mod tests {
         // They are asked in the order of their URLs.
         let [lags, knows] = if a < c { listeners } else { swap(listeners) };
         let http = PeerHttp::new(std::sync::Arc::new(Dialer::plain()));
-        tokio::spawn(serve(lags, before));
-        tokio::spawn(serve(knows, after));
+        tokio::spawn(serve(lags, before, version_skew::VERSION));
+        tokio::spawn(serve(knows, after, version_skew::VERSION));
         assert_eq!(join(&config, &http).await.unwrap().identity.member, MemberId(6));
+    }
+
+    #[tokio::test]
+    async fn a_cluster_of_a_distant_release_is_not_joined() {
+        let listener = bind().await;
+        let a = format!("http://{}", listener.local_addr().unwrap());
+        let config = config(&format!("a={a},b=http://127.0.0.1:2"));
+        tokio::spawn(serve(listener, cluster(&[(5, &a, "http://c"), (6, "http://127.0.0.1:2", "")]), "0.3.0"));
+        let http = PeerHttp::new(std::sync::Arc::new(Dialer::plain()));
+        let refusal = join(&config, &http).await.err().expect("the join is refused").to_string();
+        assert!(refusal.starts_with(&format!("the member at {a} runs 0.3.0, which is too old")), "{refusal}");
     }
 
     fn swap<T>([a, b]: [T; 2]) -> [T; 2] {

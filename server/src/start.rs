@@ -209,6 +209,9 @@ async fn serve(config: Config, mode: Mode, ready: Ready<'_>, mut signals: Stop) 
     let published = host::spawn(publish(ctx.clone(), config.name.clone(), urls::to_strings(&config.advertise_client)));
 
     let serving = async {
+        if let Err(skew) = version::skew::check_members(&ctx).await {
+            return skew;
+        }
         wait_until_ready(&ctx, published).await;
         ready(services.embedded());
         let pages = middleware::from_fn_with_state(Arc::new(config.access.clone()), web_pages::admit);
@@ -224,10 +227,13 @@ async fn serve(config: Config, mode: Mode, ready: Ready<'_>, mut signals: Stop) 
         }
         tracing::info!(client_urls = urls::join(&config.advertise_client), "ready to serve client requests");
         systemd::notify(systemd::READY);
-        std::future::pending::<()>().await
+        std::future::pending().await
     };
     tokio::select! {
-        () = serving => unreachable!("serving has no end"),
+        skew = serving => {
+            shutdown.cancel();
+            return Err(skew.into());
+        }
         signal = signals.next() => tracing::info!(signal, "received a signal; shutting down"),
         () = removal(&node) => {
             // In etcd's words: a removed member ends well, and is not to come back.

@@ -46,6 +46,7 @@ mod snapshot;
 mod tls;
 #[cfg(feature = "system-tests")]
 mod v2;
+mod version_skew;
 mod written;
 
 /// Cargo does not look for test files here, so one that is not listed above would never run.

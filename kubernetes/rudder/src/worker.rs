@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, io::Write as _};
 
-use addons::objects::old_nodes;
 use anyhow::Context as _;
 use api_client::Client;
 use api_types::core;
@@ -14,6 +13,7 @@ use node_agent::{
     keys::worker::Worker,
     machine,
     node::{Clients, Node, readiness::Startup},
+    version,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -85,8 +85,8 @@ async fn run_node(
 
 async fn announce(client: &Client, name: &str, startup: &Startup, server: &str) -> Infallible {
     let node = startup.ready(client, name).await;
-    if let Some(version) = old_nodes::report(&node)
-        && let Err(error) = client.clone().with_retries().api::<core::Node>().patch("", name, &version).await
+    if let Some(patch) = version::report(&node)
+        && let Err(error) = client.clone().with_retries().api::<core::Node>().patch("", name, &patch).await
     {
         tracing::warn!(%error, "the node could not report its version");
     }

@@ -232,7 +232,7 @@ trait Sealed: prost::Message + Clone {
 
     fn check(&self) -> Result<(), Status> {
         let told = *self.clone().crc32();
-        let is_right = told == 0 || told == *self.clone().sealed().crc32();
+        let is_right = told == *self.clone().sealed().crc32();
         is_right
             .then_some(())
             .ok_or_else(|| Status::data_loss("a checksum of what is said of a snapshot does not match"))
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_version_without_checksums_says_is_taken() {
+    fn parts_without_checksums_are_refused() {
         let mut sent = parts();
         for part in &mut sent {
             match &mut part.part {
@@ -358,6 +358,6 @@ mod tests {
                 _ => {}
             }
         }
-        assert!(receive(&sent).is_some());
+        assert!(receive(&sent).is_none());
     }
 }

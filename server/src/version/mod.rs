@@ -12,11 +12,13 @@
 //! decide.rs      the next cluster version, and whether a downgrade is over, given what is known
 //! monitor.rs     asks the members for their releases, and proposes
 //! downgrade.rs   the RPC, and /downgrade/enabled on the peer port
+//! skew.rs        refuses a start beside members that are more than one release of Pintle away
 //! ```
 
 mod decide;
 mod downgrade;
 mod monitor;
+pub mod skew;
 
 use std::fmt;
 

@@ -30,6 +30,7 @@ use crate::{
     membership::{
         identity, local, lost_disk, peer,
         protocol::{self, Candidate, Keys, Remote, Settings, Unauthorized},
+        skew,
         state::{ExternalStore, Stage, State},
         token::{self, KIND as SERVER_TOKEN, Token},
     },
@@ -92,6 +93,7 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
     let authority = retry::until_answered(|| discovery::authority(&server, &token.authority)).await?;
     let remote = Remote::new(&server, authority, token.credential)?;
+    skew::check_server(&server, &wait_for_server(|| remote.call("status", &())).await?)?;
     let settings: Settings = wait_for_server(|| remote.call("settings", &())).await?;
     check_settings(&options.cluster, &settings)?;
 
@@ -122,7 +124,7 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
         identity::set_store_aside(data_dir)?;
     }
     // A start refuses this stage, so that it cannot found a second cluster with some of the keys.
-    let mut state = State { stage: Stage::Copying, has_had_others: true, token: token_id, ..State::default() };
+    let mut state = State { stage: Stage::Copying, token: token_id, ..State::default() };
     data_dir.save_node_name(&node.name)?;
     state.write(data_dir)?;
     machine::record(data_dir, &node);
@@ -132,7 +134,7 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     // The address that the token was used with may be the only one that this machine reaches.
     state.others = std::iter::once(server).chain(keys.servers).collect();
     state.others.dedup();
-    state.cluster = settings.roll.and_then(|roll| roll.cluster);
+    state.cluster = settings.roll.cluster;
     (state.peer, state.ranges, state.generation) = (candidate.peer, Some(settings.ranges), keys.generation);
     State { stage: joining(options), external: ExternalStore::of(&options.cluster.store), ..state }.write(data_dir)
 }
@@ -173,7 +175,7 @@ async fn ask(server: &str, token: &Token, state: &State, data_dir: &DataDir) -> 
     };
     let remote = Remote::new(server, authority, token.credential.clone())?;
     let settings = timeout(ASK_TIMEOUT, remote.call::<Settings>("settings", &())).await;
-    let roll = settings.ok().and_then(Result::ok).and_then(|settings| settings.roll);
+    let roll = settings.ok().and_then(Result::ok).map(|settings| settings.roll);
     let ids = state.cluster.as_ref().zip(roll.as_ref().and_then(|roll| roll.cluster.as_ref()));
     let is_other = match ids {
         Some((own, other)) => own != other,
@@ -288,7 +290,7 @@ mod tests {
                 has_external_store: false,
                 disabled: None,
                 time,
-                roll: None,
+                roll: protocol::Roll { cluster: None, generation: 0, servers: Vec::new() },
             };
             check_settings(&options, &settings).map_err(|error| error.to_string())
         };

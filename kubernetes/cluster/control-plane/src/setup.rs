@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use addons::objects::{self, old_nodes};
+use addons::objects;
 use anyhow::Context as _;
 use api_client::{Client, Informer, Selection};
 use api_types::core::ConfigMap;
@@ -110,15 +110,12 @@ impl Setup {
 
     /// A step that fails does not keep the others from being tried.
     async fn reconcile(&self) -> anyhow::Result<()> {
-        let Self { client, node, .. } = self;
+        let client = &self.client;
         let admins = async {
             objects::reconcile_admins(client).await.context(kubeconfig::ADMIN_GROUP)?;
             self.write_admin_conf()
         };
-        let objects = async {
-            old_nodes::grant(client, &node.name).await?;
-            anyhow::Ok(objects::reconcile_all(client).await?)
-        };
+        let objects = async { anyhow::Ok(objects::reconcile_all(client).await?) };
         self.publish_cluster_info().await.and(objects.await).and(admins.await)
     }
 }

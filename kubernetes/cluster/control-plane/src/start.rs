@@ -41,6 +41,7 @@ pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &Local
     local.register(&node, options, &crate::api_server::configured_hosts(options)?).await?;
     installer.register().await?;
     let current = KeyGeneration::open(&data_dir.pki())?;
+    local.check_worker_versions(options, &current).await?;
     let mut config = key_reloader::api_config(options, &node, &current)?;
     let has_own_encryption = config.encryption.is_some();
     encryption::configure(&mut config, local.store(), &data_dir.pki()).await?;

@@ -20,6 +20,8 @@ use schema::{Encoding, Strictness};
 
 use crate::membership::token;
 
+const NODES: &str = "/registry/minions/";
+
 /// The settings of an existing cluster. All are missing for a new one.
 #[derive(Debug, Default)]
 pub struct StoredCluster {
@@ -76,8 +78,28 @@ pub async fn read(
     let objects = Objects { store, options, are_optional: remembered.ranges.is_some() };
     let info = objects.get(format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME)).await?;
     let services = objects.get("/registry/servicecidrs/kubernetes".into()).await?;
-    let node = objects.get(format!("/registry/minions/{node}")).await?;
+    let node = objects.get(format!("{NODES}{node}")).await?;
     Ok(combine(&info, &services, &node, remembered))
+}
+
+/// The Nodes that are wanted. An unreadable one is left out, because only a running server lets it be repaired.
+pub async fn nodes(
+    store: &Client,
+    options: &ClusterOptions,
+    is_wanted: fn(&Node) -> bool,
+) -> anyhow::Result<Vec<Node>> {
+    let objects = Objects { store, options, are_optional: false };
+    let mut nodes = Vec::new();
+    // One by one, since all Nodes of a large cluster would take much memory.
+    for listed in store.get(Get::prefix(NODES).keys_only()).await?.kvs {
+        match objects.get(String::from_utf8_lossy(&listed.key).into_owned()).await {
+            Ok(node) if is_wanted(&node) => nodes.push(node),
+            Ok(_) => {}
+            Err(error) if error.is::<client::Error>() => return Err(error),
+            Err(error) => tracing::warn!("a Node is not checked: {error:#}"),
+        }
+    }
+    Ok(nodes)
 }
 
 /// An object that is missing is empty.

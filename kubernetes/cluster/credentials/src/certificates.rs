@@ -250,7 +250,7 @@ fn token_key(path: &Path) -> Result<String, Error> {
     Ok(text)
 }
 
-/// RSA, because some verifiers take only RS256. PKCS #8, because release 0.2.0 reads no other form.
+/// RSA, because some verifiers take only RS256.
 pub(crate) fn new_token_key() -> anyhow::Result<String> {
     let key = rsa::PrivateKey::new(&mut SysRng, 2048)?;
     Ok(key.to_pkcs8_pem(LineEnding::LF)?.as_str().to_owned())

@@ -196,8 +196,7 @@ mod tests {
         step(directory.path(), Target::ServiceAccountKey);
         assert_ne!(read(), first);
         for key in [first, read()] {
-            // Release 0.2.0 reads the file in this way.
-            let key = KeyPair::from_pem(&key).unwrap().serialize_pem();
+            assert!(key.starts_with("-----BEGIN PRIVATE KEY-----"));
             let signer = jwt::Signer::from_pem(key.as_bytes()).unwrap();
             assert_eq!(signer.public.algorithm(), "RS256");
             signer.sign(&serde_json::json!({})).unwrap();

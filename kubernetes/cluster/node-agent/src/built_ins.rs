@@ -22,8 +22,8 @@ use crate::wireguard::Switch;
 
 type Step = BoxFuture<'static, Result<(), String>>;
 
-/// A node polls until its watch of `cluster-info` works, which a server of an earlier release does not allow.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node waits for `cluster-info` before it starts its parts by the saved list.
+const SERVER_WAIT: Duration = Duration::from_secs(5);
 
 /// One node's view of the list. It is `None` until the node knows it.
 #[derive(Clone, Default)]
@@ -83,22 +83,14 @@ impl BuiltIns {
         let selection = Selection::all().namespace(NAMESPACE).fields(format!("metadata.name={NAME}"));
         let informer = Informer::<ConfigMap>::start(client.clone(), selection);
         let mut changes = informer.subscribe();
+        if timeout(SERVER_WAIT, informer.synced()).await.is_err() && self.disabled().is_none() {
+            self.set(saved.clone());
+        }
+        informer.synced().await;
         loop {
-            let is_watched = informer.has_synced();
-            // The outer `None` is an error that says nothing about the ConfigMap.
-            let read = if is_watched {
-                Some(informer.get(NAMESPACE, NAME))
-            } else {
-                match timeout(POLL_INTERVAL, client.api::<ConfigMap>().get(NAMESPACE, NAME)).await {
-                    Ok(Ok(info)) => Some(Some(Arc::new(info))),
-                    Ok(Err(error)) if matches!(error.code(), Some(403 | 404)) => Some(None),
-                    _ => None,
-                }
-            };
-            if let Some(info) = &read {
-                wireguard.observe(&info.clone().unwrap_or_default());
-            }
-            match read.flatten() {
+            let info = informer.get(NAMESPACE, NAME);
+            wireguard.observe(&info.clone().unwrap_or_default());
+            match info {
                 Some(info) => {
                     let disabled = Disabled::of(&info);
                     self.set(disabled.clone());
@@ -118,11 +110,7 @@ impl BuiltIns {
                 _ if self.0.borrow().is_none() => self.set(saved.clone()),
                 _ => {}
             }
-            if is_watched {
-                changes.recv().await;
-            } else {
-                let _ = timeout(POLL_INTERVAL, changes.recv()).await;
-            }
+            changes.recv().await;
         }
     }
 

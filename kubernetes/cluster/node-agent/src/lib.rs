@@ -7,6 +7,7 @@
 //! | [`machine`] | which machine the data directory belongs to |
 //! | [`node`] | starts the kubelet, the pod network, the proxy, policies, DNS and Ingress |
 //! | [`balancer`] | a worker's choice of API server |
+//! | [`version`] | how a server learns a worker's version |
 //! | [`keys`] | a node's part in the rotation of keys |
 //! | [`built_ins`], [`wireguard`] | follow `--disable` and `--wireguard` in `cluster-info` |
 //! | [`vxlan`] | the default of `--vxlan`, which is on in a cloud |
@@ -23,6 +24,7 @@ pub mod keys;
 pub mod machine;
 pub mod node;
 pub mod removal;
+pub mod version;
 pub mod volumes;
 pub mod vxlan;
 pub mod wireguard;

@@ -12,7 +12,7 @@ use cluster_config::{
 };
 use control_plane::{
     join::prepare,
-    membership::{identity, state::State, token::KIND as SERVER_TOKEN},
+    membership::{identity, skew, state::State, token::KIND as SERVER_TOKEN},
 };
 use host::files;
 use node_agent::{join::membership::Membership, node::Node};
@@ -68,6 +68,7 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
         return Ok(Ending::SUCCESS);
     };
     let membership = planned?;
+    skew::check_for_worker(&membership, &data_dir).await?;
     preflight::host_networks(&membership.ranges, false)?;
     let node = Node::new(membership.name.clone(), membership.ranges.clone(), &options.cluster.node)?;
 

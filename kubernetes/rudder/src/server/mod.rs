@@ -123,6 +123,7 @@ async fn run_member(
         data_dir.save_node_name(local.name())?;
         return Err(removed.into());
     }
+    local.check_server_versions().await?;
     let mut admission = None;
     if let Some(ranges) = local.state().ranges.filter(|_| local.state().is_joining()) {
         let node = joining_node(options, data_dir, &ranges.parse()?)?;

@@ -103,6 +103,7 @@ fn main() -> ExitCode {
             identity::a_possible_clone_leaves_the_backups_alone,
             upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
             upgrade::old_servers_keep_what_an_upgraded_one_has_stored,
+            upgrade::skew::only_a_stopped_cluster_skips_a_release,
             releases::data_and_backups_of_earlier_releases_open,
             why::each_fault_is_explained,
             ingress::an_ingress_is_served_through_updates_and_restarts,

@@ -8,7 +8,7 @@ use api_client::{
 };
 use api_types::{ApiObject as _, apiregistration::APIService};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Options;
 
@@ -17,9 +17,6 @@ pub const NAME: &str = "rudder-metrics";
 pub const STABLE_API: &str = "v1.metrics.k8s.io";
 /// Whoever serves this version provides the group, because it is the one that autoscalers read.
 pub const BETA_API: &str = "v1beta1.metrics.k8s.io";
-/// Releases up to 0.3.0 delete an APIService with this label when they start. They do not serve `v1`, and after a
-/// downgrade its unavailable APIService would block the deletion of namespaces.
-const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Leaves time for `kubectl replace --force`, which deletes the APIService and then creates another server's.
 const RESTORE_DELAY: Duration = Duration::from_secs(10);
 
@@ -69,9 +66,9 @@ pub async fn run(client: &Client, options: &Options) -> Result<bool, Error> {
         "apiVersion": "v1", "kind": "Endpoints", "metadata": metadata,
         "subsets": [{"addresses": [{"ip": options.address.ip()}], "ports": [{"name": "https", "port": port}]}],
     });
-    let api = |version: &str, metadata: Value| {
+    let api = |version: &str, name: &str| {
         json!({
-            "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": metadata,
+            "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": name},
             "spec": {
                 "group": "metrics.k8s.io", "version": version, "groupPriorityMinimum": 100, "versionPriority": 100,
                 "service": {"name": NAME, "namespace": NAMESPACE, "port": 443},
@@ -82,11 +79,10 @@ pub async fn run(client: &Client, options: &Options) -> Result<bool, Error> {
     let mut objects = vec![
         (SERVICES, NAMESPACE, NAME, service),
         (ENDPOINTS, NAMESPACE, NAME, endpoints),
-        (API_SERVICES, "", BETA_API, api("v1beta1", json!({"name": BETA_API}))),
+        (API_SERVICES, "", BETA_API, api("v1beta1", BETA_API)),
     ];
     if stable.is_none_or(|stable| service_of(&stable) == NAME) {
-        let metadata = json!({"name": STABLE_API, "labels": {AUTOMANAGED_LABEL: "true"}});
-        objects.push((API_SERVICES, "", STABLE_API, api("v1", metadata)));
+        objects.push((API_SERVICES, "", STABLE_API, api("v1", STABLE_API)));
     }
     for (resource, namespace, name, object) in objects {
         client

@@ -1,15 +1,14 @@
 //! The objects that a cluster has in addition to the API server's own. Missing ones are created at each start, and the
 //! rules of roles and the subjects of bindings are brought up to date.
 
-pub mod old_nodes;
 mod rbac;
 mod reconcile;
 
 use std::net::IpAddr;
 
-use api_client::{Client, Error, Selection};
+use api_client::{Client, DeleteOptions, Error, Selection};
 use api_types::{
-    ApiObject as _, Json as _,
+    ApiObject as _, BuiltIn, Json as _,
     meta::ObjectMeta,
     rbac::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, Subject},
     storage::StorageClass,
@@ -32,6 +31,8 @@ pub const NETWORK_USER: &str = "rudder:network";
 pub const METRICS_USER: &str = "rudder:metrics";
 /// The group of join tokens, under kubeadm's name.
 pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+/// The ClusterRole and its binding with which releases up to 0.4.0 let the workers of the first release list all pods.
+const RETIRED_ROLE: &str = "rudder:old-nodes-list-pods";
 /// The annotation of a default StorageClass, and its older form.
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
@@ -132,7 +133,21 @@ pub async fn reconcile_all(client: &Client) -> Result<(), Error> {
         results.push(reconcile(client, &role).await);
         results.push(reconcile(client, &binding).await);
     }
+    results.push(delete_retired::<ClusterRoleBinding>(client).await);
+    results.push(delete_retired::<ClusterRole>(client).await);
     results.into_iter().collect()
+}
+
+async fn delete_retired<K: BuiltIn>(client: &Client) -> Result<(), Error> {
+    // The read spares most starts a write, which admission webhooks would see.
+    let deleted = async {
+        client.api::<K>().get("", RETIRED_ROLE).await?;
+        client.api::<K>().delete("", RETIRED_ROLE, &DeleteOptions::default()).await
+    };
+    match deleted.await {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => result,
+    }
 }
 
 pub async fn reconcile_storage_class(client: Client) -> Result<(), Error> {

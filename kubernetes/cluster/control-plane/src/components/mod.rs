@@ -8,11 +8,7 @@ mod role;
 
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
-use addons::{
-    manifests, metrics_api,
-    objects::{self, old_nodes},
-    remove,
-};
+use addons::{manifests, metrics_api, objects, remove};
 use anyhow::Context as _;
 use api_client::Client;
 use cluster_config::{built_ins::BuiltIn, options::ClusterOptions, parts};
@@ -156,11 +152,6 @@ pub fn start(
     supervisor.spawn("role label", move |stop| {
         let kept = role::keep_labelled(labeller.clone(), name.clone());
         async move { stop.run_until_cancelled(kept).await.unwrap_or(Ok(())) }
-    });
-    let upgrader = setup.clone();
-    singletons.spawn(supervisor, "upgrade", move |term, stop| {
-        let revoked = old_nodes::revoke(term.fence(&upgrader));
-        async move { stop.run_until_cancelled(revoked).await.unwrap_or(Ok(())) }
     });
 
     let dns = network::dns::Options {

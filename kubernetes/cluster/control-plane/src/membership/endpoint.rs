@@ -128,7 +128,7 @@ impl Endpoint {
                 disabled: self.node.built_ins.disabled().map(|disabled| disabled.to_string()),
                 has_external_store: state.external.is_some(),
                 time: OffsetDateTime::now_utc().unix_timestamp(),
-                roll: Some(Roll {
+                roll: Roll {
                     cluster: state.cluster,
                     generation: state.generation,
                     servers: changes::roster(store)
@@ -137,7 +137,7 @@ impl Endpoint {
                         .into_iter()
                         .map(|it| (it.name, it.member))
                         .collect(),
-                }),
+                },
             }),
             "locate" => {
                 let name: String = read(content).await?;

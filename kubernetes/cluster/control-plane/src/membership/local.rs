@@ -150,7 +150,7 @@ impl LocalMember {
     }
 
     /// For what each start learns again, so that a full disk does not stop it. The next update repeats the write.
-    fn remember(&self, change: impl FnOnce(&mut State)) {
+    pub(super) fn remember(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.0.state.lock());
         if let Err(error) = self.update(|_| {}) {
             tracing::warn!("the record of this server is not current: {error:#}");

@@ -16,6 +16,7 @@
 //! | [`identity`] | what the plans of the crate `lifecycle` decide on: the record, the disk and the store |
 //! | [`survey`] | asks whether the cluster still serves elsewhere |
 //! | [`successors`] | whether it gives way to a recovered or restored server |
+//! | [`skew`] | refuses a start beside machines that are more than one release away |
 //! | [`enrollment`] | its way from learner to voter |
 //! | [`changes`] | the rules for adding and removing members |
 //! | [`protocol`] | the requests between servers, and their client |
@@ -34,6 +35,7 @@ pub(crate) mod lost_disk;
 pub mod peer;
 pub mod protocol;
 pub mod servers;
+pub mod skew;
 pub mod state;
 mod successors;
 pub mod survey;
@@ -77,9 +79,7 @@ pub fn begin_alone(
     let is_promoted = former.is_promoted && is_same_trial;
     let (cluster, lineage) =
         restored.map_or((former.cluster, former.lineage), |(cluster, lineage)| (cluster, Some(lineage)));
-    let has_had_others = former.has_had_others;
     let token = former.token;
     let address = former.address;
-    State { generation, cluster, lineage, is_promoted, has_had_others, token, address, ..State::default() }
-        .write(data_dir)
+    State { generation, cluster, lineage, is_promoted, token, address, ..State::default() }.write(data_dir)
 }

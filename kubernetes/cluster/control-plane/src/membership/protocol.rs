@@ -46,8 +46,7 @@ pub struct Settings {
     pub disabled: Option<String>,
     /// The server's clock, in Unix seconds.
     pub time: i64,
-    /// Missing if the server is of an earlier release.
-    pub roll: Option<Roll>,
+    pub roll: Roll,
 }
 
 /// Tells a machine that has joined before whether it is still a server.
@@ -99,7 +98,8 @@ pub struct Removal {
     pub member: Option<u64>,
 }
 
-/// The answer to `status`, which needs no credential.
+/// The answer to `status`, which needs no credential. Every release must understand that of every other: it tells a
+/// server that its peer is too old, and a restore that a former server still runs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
     /// An unpromoted trial gives 0, because servers of earlier releases stop for any generation above their own.
@@ -178,6 +178,11 @@ impl Remote {
         Self::new(url, read_pki(data_dir, "ca.crt")?, credential(data_dir)?)
     }
 
+    /// Returns nothing if the server does not answer promptly.
+    pub(super) async fn status(&self) -> Option<Status> {
+        timeout(STATUS_TIMEOUT, self.call("status", &())).await.ok()?.ok()
+    }
+
     /// Has no timeout.
     pub(super) async fn request(&self, operation: &str, body: Vec<u8>) -> Result<impl AsRef<[u8]> + use<>, Error> {
         self.client.request_bytes(Method::POST, &format!("{PREFIX}{operation}"), Some(body)).await
@@ -201,7 +206,7 @@ impl Remote {
 
 /// Returns nothing if the server does not answer promptly.
 pub async fn status(url: &str, data_dir: &DataDir) -> Option<Status> {
-    timeout(STATUS_TIMEOUT, Remote::as_server(url, data_dir).ok()?.call("status", &())).await.ok()?.ok()
+    Remote::as_server(url, data_dir).ok()?.status().await
 }
 
 /// Returns a client of the peer that answers first. A trial or a recovered server cannot speak for this cluster.

@@ -21,8 +21,8 @@ pub struct State {
     pub refused_cluster: Option<String>,
     /// The id of the last token that it was a member with.
     pub token: Option<String>,
-    /// Read only after a downgrade: 0.2.0 refuses to start a server through `rudder join` without it.
-    pub has_had_others: bool,
+    /// The version of Rudder that has last checked the workers' versions.
+    pub version: Option<String>,
     /// The id of its member in the embedded store.
     pub member: Option<u64>,
     /// The address that it serves at whenever the machine has it.
@@ -115,7 +115,6 @@ impl State {
                 self.others.push(url);
             }
         }
-        self.has_had_others |= !self.others.is_empty();
         self.others.len() > known
     }
 

@@ -13,7 +13,7 @@ use api_types::{
 };
 use credentials::{
     certificates::{self, Subject},
-    generation::Credentials,
+    generation::{Credentials, KeyGeneration},
 };
 use futures::{StreamExt as _, stream};
 use host::{backoff::Backoff, supervisor::Supervisor};
@@ -21,24 +21,29 @@ use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
 use super::Balancer;
+use crate::version;
 
 /// The server's address follows this path.
-const PATH: &str = "/rudder/server/";
+pub(crate) const PATH: &str = "/rudder/server/";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_REQUESTS: usize = 32;
 /// The pause between two rounds doubles from the first to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
 impl Balancer {
-    /// The worker's side. It answers 200 if the worker has a server, and 202 while it is searching.
+    /// The worker's side. It answers 200 if the worker has a server, and 202 while it is searching. It also
+    /// tells the worker's [`version`].
     pub fn announcement_handler(&self) -> kubelet::Extension {
         let shared = self.0.clone();
         kubelet::Extension::new(PATH, certificates::KUBELET_CLIENT_USER, move |address| {
-            let Ok(address) = address.parse() else { return StatusCode::BAD_REQUEST };
+            if address == version::REQUEST {
+                return (StatusCode::OK, version_skew::VERSION);
+            }
+            let Ok(address) = address.parse() else { return (StatusCode::BAD_REQUEST, "") };
             let mut outage = shared.outage.lock();
-            let Some(outage) = outage.as_mut() else { return StatusCode::OK };
+            let Some(outage) = outage.as_mut() else { return (StatusCode::OK, "") };
             outage.announced = Some(address);
-            StatusCode::ACCEPTED
+            (StatusCode::ACCEPTED, "")
         })
     }
 }
@@ -55,15 +60,6 @@ impl AddressAnnouncer {
     /// `client` watches Nodes. `server` is this API server's address.
     pub fn new(client: &Client, credentials: Credentials, server: SocketAddr) -> Self {
         Self { client: client.clone(), credentials, server }
-    }
-
-    /// The API server's credentials for kubelets, from the current authority.
-    fn trust(&self) -> anyhow::Result<Trust> {
-        let authority = self.credentials.borrow().keys.authority.clone();
-        let identity =
-            authority.issue(&Subject { user: certificates::KUBELET_CLIENT_USER, groups: &[], hosts: &[] })?;
-        let authorities = Some(authority.certificate().into());
-        Ok(Trust { authorities, identity: Some((identity.certificates, identity.key)) })
     }
 
     /// The announcements begin when the future of `may_begin` is ready.
@@ -93,7 +89,8 @@ impl AddressAnnouncer {
         while !waiting.is_empty() {
             sleep(backoff.next_delay()).await;
             // Issuing a certificate costs more than a call, so all calls of a round share one.
-            let Ok(trust) = self.trust() else { continue };
+            let current = self.credentials.borrow().clone();
+            let Ok(trust) = kubelet_trust(&current) else { continue };
             let still_waits = async |name: String| {
                 let kubelet = kubelet_address(&*nodes.get("", &name)?).filter(|at| at.ip() != self.server.ip())?;
                 (!self.has_server(kubelet, &trust).await).then_some(name)
@@ -103,7 +100,7 @@ impl AddressAnnouncer {
         }
     }
 
-    /// Sends the address. The kubelets of servers and of older workers do not know the path, and need no more calls.
+    /// Sends the address. The kubelets of servers do not know the path, and need no more calls.
     async fn has_server(&self, kubelet: SocketAddr, trust: &Trust) -> bool {
         let status = async {
             let client = Client::connect(&format!("https://{kubelet}"), trust, None)?;
@@ -114,7 +111,15 @@ impl AddressAnnouncer {
     }
 }
 
-fn kubelet_address(node: &Node) -> Option<SocketAddr> {
+/// The API server's credentials for kubelets.
+pub(crate) fn kubelet_trust(current: &KeyGeneration) -> anyhow::Result<Trust> {
+    let authority = &current.keys.authority;
+    let identity = authority.issue(&Subject { user: certificates::KUBELET_CLIENT_USER, groups: &[], hosts: &[] })?;
+    let authorities = Some(authority.certificate().into());
+    Ok(Trust { authorities, identity: Some((identity.certificates, identity.key)) })
+}
+
+pub(crate) fn kubelet_address(node: &Node) -> Option<SocketAddr> {
     let address = node.status.addresses.iter().find(|address| address.type_ == NodeAddressType::InternalIP)?;
     let port = node.status.daemon_endpoints.kubelet_endpoint.port;
     Some(SocketAddr::new(address.address.parse().ok()?, port.try_into().ok()?))

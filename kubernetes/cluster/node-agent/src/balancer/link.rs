@@ -21,7 +21,6 @@ use super::candidates::Candidate;
 const SERVER_NAME: &str = "kubernetes.default.svc";
 /// The check `etcd-readiness` remains, and makes the same request to the store.
 const READY_PATH: &str = "/readyz?exclude=etcd";
-/// A server of an earlier release ignores `follow`, and answers once.
 const FOLLOW_PATH: &str = "/readyz?exclude=etcd&follow";
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 const CLOSED: &str = "the node has changed to another API server";

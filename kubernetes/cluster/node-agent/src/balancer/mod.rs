@@ -3,7 +3,7 @@
 //! All requests go to one server, which confirms its readiness every second in one long response. When it is not ready
 //! or falls silent, the worker moves to the first [candidate](candidates) that is ready, and its open requests and
 //! watches end with an error. While no candidate does better it stays, because an overloaded server would only get more
-//! lists. A server of an earlier release ends that response at once, and so is asked every second.
+//! lists.
 
 pub mod announcement;
 mod candidates;
@@ -233,7 +233,7 @@ async fn probe_again(link: &Link, last: Option<Readiness>, request_failed: &Noti
         {
             return true;
         }
-        // A server that answers only once gives no event to wait for.
+        // A response that ends at once, as behind a proxy that cuts it off, must not cause a busy loop.
         sleep_until(due).await;
         false
     };
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_long_request_notices_a_failure_as_soon_as_polling_an_earlier_release() {
+    async fn one_long_request_notices_a_failure_as_soon_as_polling() {
         assert_eq!([failure(true, true).await, failure(false, true).await], [(1, 2000), (62, 2000)]);
         assert_eq!([failure(true, false).await, failure(false, false).await], [(2, 500), (62, 500)]);
     }

@@ -27,7 +27,7 @@ const PATH: &str = "/rudder/tunnel/v1";
 const CALL: u8 = b'c';
 const DIRECT: u8 = b'd';
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A server that wants no tunnel may lose its route, or be upgraded.
+/// A server that wants no tunnel may lose its route.
 const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -53,12 +53,10 @@ impl Tunnel {
     async fn listen(&self) -> Result<Duration, BoxError> {
         let link = self.link()?;
         let response = send(&link, Method::GET, api_client::body("")).await?;
-        let mut calls = match response.status() {
-            StatusCode::OK => response.into_body(),
-            // An earlier release.
-            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => return Ok(OFFER_AGAIN_AFTER),
-            _ => return Ok(RETRY_AFTER),
-        };
+        if response.status() != StatusCode::OK {
+            return Ok(RETRY_AFTER);
+        }
+        let mut calls = response.into_body();
         while let Some(frame) = calls.frame().await {
             for message in frame?.into_data().unwrap_or_default() {
                 match message {

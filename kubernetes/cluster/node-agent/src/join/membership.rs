@@ -124,8 +124,7 @@ impl Membership {
                 );
                 Some(node.uid().to_owned())
             }
-            // A server of the first release does not let tokens read nodes.
-            Err(error) if error.is_not_found() || error.code() == Some(403) => None,
+            Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error.into()),
         };
         Ok(Self { name, server, authority, ranges, token: Some(token.secret.clone()), known_node })

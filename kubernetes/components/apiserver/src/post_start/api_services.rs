@@ -89,7 +89,7 @@ async fn register_all(loopback: &LoopbackClient) -> Result<(), Status> {
                 set_available(loopback, object).await?;
             }
         } else if object.label(AUTOMANAGED_LABEL) == Some("true") && !object["spec"]["service"].is_object() {
-            // An aggregated API with this label stays. Rudder labels `v1.metrics.k8s.io` so that older releases delete it.
+            // An aggregated API with this label stays. Release 0.4.0 has stored `v1.metrics.k8s.io` with it.
             let catalog = loopback.0.catalog();
             if let Some(resource) = catalog.preferred(GROUP, PLURAL) {
                 loopback.delete(resource, object).await?;

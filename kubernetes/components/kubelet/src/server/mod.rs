@@ -150,8 +150,10 @@ async fn handle(
     activity: Activity,
     request: Request<Body>,
 ) -> Response<Body> {
-    if let Some(status) = server.extension.as_ref().and_then(|own| own.respond(peer.as_ref().as_ref(), &request)) {
-        return HttpError(status, String::new()).into_response();
+    if let Some((status, text)) =
+        server.extension.as_ref().and_then(|own| own.respond(peer.as_ref().as_ref(), &request))
+    {
+        return HttpError(status, text.into()).into_response();
     }
     // Authorization and routing see the same segments.
     let decoded: Vec<_> = request.uri().path().trim_matches('/').split('/').map(decoded).collect();

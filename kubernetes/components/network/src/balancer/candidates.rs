@@ -35,7 +35,7 @@ pub fn candidacies(
     nodes: &[Arc<Node>],
     slices: impl Fn(&Service) -> Vec<Arc<EndpointSlice>>,
 ) -> BTreeMap<IpAddr, Candidacy> {
-    // A server of an earlier release writes the nodes' addresses and leaves the condition.
+    // A stored status may have the pool's condition and the nodes' addresses, which no other node may announce.
     let of_nodes: HashSet<IpAddr> = nodes.iter().flat_map(|node| all_addresses(node)).collect();
     let mut by_address: BTreeMap<IpAddr, Vec<Arc<Service>>> = BTreeMap::new();
     for service in services.iter().filter(|service| has_pool_addresses(service)) {

@@ -38,7 +38,7 @@ use crate::{
 
 /// The line that follows the first whole set of objects.
 const SYNCED: &str = "synced";
-/// How long the first objects wait for the settings, which a server of an earlier release does not let nodes read.
+/// How long the first objects wait for the settings. ConfigMaps that are unreadable must not keep DNS down.
 const SETTINGS_WAIT: Duration = Duration::from_secs(5);
 
 /// Writes the cluster's objects and then their changes, until the reader is gone. Nothing is written before the

@@ -142,7 +142,7 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
                     direct.iter().any(|network| network.contains(&address))
                         && theirs.any(|network| own_address.is_some_and(|own| network.contains(&own)))
                 }
-                // The node runs an older release, or flannel, which sends only through the tunnel.
+                // The node has yet to name its networks, or runs flannel, which sends only through the tunnel.
                 None => {
                     if mac.is_some() {
                         plan.tunnels.insert(family);

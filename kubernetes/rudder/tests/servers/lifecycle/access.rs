@@ -15,6 +15,8 @@ use super::{
 };
 use crate::start_rudder;
 
+const RETIRED_ROLE: &str = "rudder:old-nodes-list-pods";
+
 async fn is_allowed(client: &Client, user: &str, groups: &[&str], verb: &str, resource: &str) -> bool {
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
@@ -50,13 +52,18 @@ pub async fn identities_have_least_privilege(client: &Client) {
     }
 }
 
-/// Gives the network's role and the worker's Node the state that the first release left.
-pub async fn pretend_the_first_release(client: &Client) {
+/// Stores the permissions that earlier releases gave workers.
+pub async fn let_workers_list_pods(client: &Client) {
     let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch"]});
     let add = Patch::Json(json!([{"op": "add", "path": "/rules/-", "value": rule}]));
     client.patch(&CLUSTER_ROLES, "", "rudder:network", &add).await.unwrap();
-    let forget = Patch::Merge(json!({"metadata": {"annotations": {"rudder.io/version": null}}}));
-    client.patch(&NODES, "", "second", &forget).await.unwrap();
+    let metadata = json!({"name": RETIRED_ROLE});
+    client.create(&CLUSTER_ROLES, &json!({"metadata": metadata, "rules": [rule]})).await.unwrap();
+    let role = json!({"kind": "ClusterRole", "name": RETIRED_ROLE});
+    let subjects = json!([{"kind": "User", "name": "system:node:second"}]);
+    let binding = json!({"metadata": metadata, "roleRef": role, "subjects": subjects});
+    client.create(&CLUSTER_ROLE_BINDINGS, &binding).await.unwrap();
+    until("the worker may list pods", async || lists_pods(client, "second").await).await;
 }
 
 /// Takes the administrator's permissions away. The next start must restore them.
@@ -65,13 +72,11 @@ pub async fn lock_the_administrator_out(client: &Client) {
     client.patch(&CLUSTER_ROLE_BINDINGS, "", "kubeadm:cluster-admins", &Patch::Merge(others)).await.unwrap();
 }
 
-pub async fn an_old_worker_lists_pods_until_it_is_upgraded(client: &Client, worker: &mut Worker) {
-    assert!(lists_pods(client, "second").await);
-    assert!(!lists_pods(client, "another").await);
-    worker.start("https://10.88.0.1:6443").await;
+pub async fn a_start_revokes_the_permissions_of_earlier_releases(client: &Client) {
     until("the permission is revoked", async || !lists_pods(client, "second").await).await;
-    let binding = client.get(&CLUSTER_ROLE_BINDINGS, "", "rudder:old-nodes-list-pods").await;
-    assert!(binding.unwrap_err().is_not_found());
+    for resource in [&CLUSTER_ROLES, &CLUSTER_ROLE_BINDINGS] {
+        assert!(client.get(resource, "", RETIRED_ROLE).await.unwrap_err().is_not_found());
+    }
 }
 
 pub async fn new_keys_revoke_old_credentials(rudder: Rudder, worker: &mut Worker, server: &str) -> Rudder {

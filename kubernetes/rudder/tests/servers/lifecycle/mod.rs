@@ -24,14 +24,15 @@ pub async fn an_installation_goes_from_start_to_reset() {
     worker.joins(&rudder.client()).await;
     worker.serves_pods(&rudder.client()).await;
     worker.changes_its_address(&rudder.client()).await;
-    access::pretend_the_first_release(&rudder.client()).await;
+    access::let_workers_list_pods(&rudder.client()).await;
     access::lock_the_administrator_out(&rudder.client()).await;
     worker.stop().await;
     rudder.stop();
 
     let rudder = start_rudder();
     start::the_ranges_are_remembered(&rudder.client()).await;
-    access::an_old_worker_lists_pods_until_it_is_upgraded(&rudder.client(), &mut worker).await;
+    access::a_start_revokes_the_permissions_of_earlier_releases(&rudder.client()).await;
+    worker.start("https://10.88.0.1:6443").await;
     let server = start::a_new_address_is_followed().await;
     worker.follows_the_server(&rudder.client(), &server).await;
 

@@ -1,5 +1,6 @@
 //! A rolling upgrade, one machine at a time, the growth of the upgraded cluster to three servers, and the way back.
 
+pub mod skew;
 #[cfg(feature = "embedded-store")]
 pub mod volumes;
 
@@ -54,7 +55,6 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     let secret = json!({"metadata": {"name": "old", "namespace": "default"}, "data": {"key": "dmFsdWU="}});
     let secret = client.create(&Resource::of::<Secret>(), &secret).await.unwrap();
     load::serve(&client, &worker).await;
-    // The DNS of the first release stops with its process.
     let loads = [Load::start_without_dns(&client, &first).await, Load::start_without_dns(&client, &worker).await];
     let containers = [first.containers(), worker.containers()];
     let nothing_was_disturbed = async |when: &str| {
@@ -134,10 +134,7 @@ pub async fn old_servers_keep_what_an_upgraded_one_has_stored(lab: Lab) {
     let label = Patch::Merge(json!({"metadata": {"labels": {"edited": "yes"}}}));
     // The cluster-scoped ones are of new resources, which an old server does not serve.
     for (resource, object, _) in stored.iter().filter(|(_, object, _)| !object.namespace().is_empty()) {
-        let edited = second.client().patch(resource, object.namespace(), object.name(), &label).await;
-        // Release 0.3.0 refuses every change of an autoscaler with `minReplicas: 0`, which loses nothing.
-        let may_refuse = object["kind"] == "HorizontalPodAutoscaler";
-        assert!(edited.as_ref().err().is_none_or(|error| may_refuse && error.code() == Some(422)), "{edited:?}");
+        second.client().patch(resource, object.namespace(), object.name(), &label).await.unwrap();
     }
     are_unchanged("after an edit through an old server").await;
     for machine in [&second, &third, &worker] {
