@@ -57,6 +57,11 @@ mod tls;
 mod txn;
 mod watch;
 
+/// Compiles the code of the manual's page.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/pintle/client.md")]
+struct Manual;
+
 /// The store's revision that an answer tells; 0 where it tells none.
 pub(crate) fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
