@@ -83,8 +83,10 @@ fn main() -> anyhow::Result<()> {
     if let Command::PowerCut(_) | Command::Rounds(_) | Command::Rejoin(_) | Command::Test(_) | Command::Disks(_) =
         command
     {
-        // Before there are other threads, which would stay outside.
-        test::nodes::sandbox::enter()?;
+        // Before there are other threads, which would stay outside. Addresses, mounts and loop devices then end with
+        // the harness.
+        test_machine::unshare_network()?;
+        test_machine::unshare_mounts()?;
     }
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run(command))
 }

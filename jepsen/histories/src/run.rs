@@ -1,8 +1,7 @@
 //! The three runs of a history, each in a network namespace of its own.
 
-use std::{io, process::Command, thread};
-
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use test_machine::Namespaces;
 
 use crate::{
     cluster::Cluster,
@@ -57,16 +56,8 @@ struct Outcome {
 impl Run<'_> {
     /// All runs thereby use the same URLs, from which the cluster's id follows, and reach nothing else.
     fn isolated(&self) -> Result<Outcome> {
-        let run = || {
-            // SAFETY: unshare takes no pointers. It affects only this thread, and what that starts.
-            if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-                return Err(io::Error::last_os_error()).context("cannot make a network namespace; run this as root");
-            }
-            let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().context("cannot run ip")?;
-            ensure!(status.success(), "cannot bring up the loopback interface");
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.steps())
-        };
-        thread::scope(|scope| scope.spawn(run).join().expect("a run does not panic"))
+        Namespaces::network()?
+            .run(|| tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.steps()))
     }
 
     async fn steps(&self) -> Result<Outcome> {

@@ -39,7 +39,7 @@ pub fn tun(address: Ipv4Addr) -> io::Result<File> {
     Ok(tun)
 }
 
-pub fn up(name: &str) -> io::Result<()> {
+fn up(name: &str) -> io::Result<()> {
     let mut request = request(name);
     request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
     set(libc::SIOCSIFFLAGS, &request)

@@ -1,28 +1,46 @@
-//! An isolated machine for one test binary: its own namespaces and cgroups, tmpfs storage, and no external network.
+//! Machines for tests, made of namespaces and cgroups. None has a route out.
 //!
-//! [`lan`] runs any number of further machines inside it.
+//! | for | use |
+//! |---|---|
+//! | a test binary that runs on a machine, with tmpfs storage | [`run`] |
+//! | further machines inside that one | [`lan`], [`second`] |
+//! | a thread or a process that only needs its own network, or limits | [`Namespaces`], [`Cgroups`] |
+//! | machines of another kind | [`Machine`], [`bridge`] |
 //!
 //! It requires root, the packages that `script/setup --cluster` installs, and Debian's `busybox-static`. In Docker, the
 //! container needs the options and volumes that `.github/workflows/test.yml` gives it.
 
+pub mod bridge;
 mod cgroups;
 pub mod image;
 pub mod lan;
+mod machine;
+mod namespaces;
 pub mod second;
+mod shell;
 
 use std::{
     env, io,
     os::unix::process::CommandExt as _,
-    process::{self, Command, ExitStatus, Stdio},
+    process::{self, Command, ExitStatus},
 };
 
-use cgroups::Cgroups;
+pub use self::{
+    cgroups::Cgroups,
+    machine::{Machine, remove_proxies},
+    namespaces::{Namespaces, unshare_mounts, unshare_network},
+};
 
 /// The environment variable that is set inside the test machine.
 const INSIDE_VARIABLE: &str = "TEST_MACHINE";
-/// The arguments of `unshare`. [`Cgroups::unshare`] adds the cgroup namespace.
-const NAMESPACES: [&str; 8] = ["--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--"];
-const BOOT: &str = include_str!("boot.sh");
+const FILES: &str = include_str!("files.sh");
+/// The veth pair has no uplink. Without a default route, the kernel would reject Service IPs before their rules apply.
+const NETWORK: &str = "
+ip link add eth0 type veth peer name outside
+ip link set outside up
+ip link set eth0 up
+ip address add $ADDRESS/24 dev eth0
+ip route add default dev eth0";
 pub const ADDRESS: &str = "10.88.0.1";
 
 /// Re-executes this binary as PID 1 of a new test machine and runs `test` there. All processes that the test started
@@ -53,11 +71,17 @@ fn is_init() -> bool {
 }
 
 fn start() -> io::Result<ExitStatus> {
-    let cgroups = Cgroups::new()?;
-    let mut command = Command::new("unshare");
-    command.args(NAMESPACES);
-    command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE_VARIABLE, "1").stdin(Stdio::null());
-    cgroups.unshare(&mut command)?;
+    let cgroups = Cgroups::create(&format!("test-machine-{}", process::id()))?;
+    let status = run_as_init(&cgroups);
+    if let Err(error) = cgroups.remove() {
+        eprintln!("{error}");
+    }
+    status
+}
+
+fn run_as_init(cgroups: &Cgroups) -> io::Result<ExitStatus> {
+    let mut command = machine::unshare(cgroups)?;
+    command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE_VARIABLE, "1");
     // PID 1 ignores the terminal's signals, so the machine would outlive an interrupted test.
     // SAFETY: prctl is async-signal-safe, and this option takes no pointer.
     unsafe {
@@ -70,10 +94,16 @@ fn start() -> io::Result<ExitStatus> {
 }
 
 fn boot() -> io::Result<()> {
-    let status = Command::new("sh").arg("-c").arg(BOOT).env("ADDRESS", ADDRESS).output()?;
-    if status.status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(String::from_utf8_lossy(&status.stderr).into_owned()))
+    let mut sh = Command::new("sh");
+    sh.env("MACHINE_NAME", "machine").env("ADDRESS", ADDRESS).env_remove("HAS_DISK");
+    match shell::output(sh, &[machine::BOOT, FILES, NETWORK].concat()) {
+        (true, _) => Ok(()),
+        (false, printed) => Err(io::Error::other(printed)),
     }
+}
+
+/// The boot script of a machine inside a test machine. It unmounts the outer machine's overlays, because the kernel
+/// limits how deeply overlayfs can be stacked.
+fn nested_files() -> String {
+    format!("umount -l /etc /var/lib\n{FILES}")
 }

@@ -1,25 +1,22 @@
 //! What one node has for itself: an address in a network of its own, a disk, limits.
 
 use std::{
-    fs::File,
     io,
     net::Ipv4Addr,
-    os::fd::AsRawFd as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use anyhow::Result;
-use jepsen::network::HARNESS_ADDRESS;
+use anyhow::{Context as _, Result};
+use jepsen::network::{HARNESS_ADDRESS, interface};
+use test_machine::Namespaces;
 
 use super::{
     Options,
-    cgroup::{Group, Hierarchies},
+    cgroup::Group,
     clock::Clock,
     disk::{Disk, Kind},
-    namespace::Namespace,
     switch::Switch,
-    system::check,
 };
 use crate::process::{Host, Node, Target};
 
@@ -40,7 +37,7 @@ pub struct Machine {
     pub clock: Option<Clock>,
     /// If the node may end: the words that its log then has to hold from that byte on.
     pub excuse: Option<Excuse>,
-    namespace: Namespace,
+    namespace: Namespaces,
     name: String,
     log: PathBuf,
 }
@@ -53,21 +50,16 @@ pub fn name_at(address: Ipv4Addr) -> Option<String> {
 
 impl Machine {
     /// Sets up a machine for the node with that number and plugs it into the network.
-    pub fn set_up(
-        number: u8,
-        dir: &Path,
-        options: &Options,
-        hierarchies: &Hierarchies,
-        switch: &Switch,
-    ) -> Result<Machine> {
+    pub fn set_up(number: u8, dir: &Path, options: &Options, switch: &Switch) -> Result<Machine> {
         let name = format!("n{number}");
         let address = Ipv4Addr::from(u32::from(HARNESS_ADDRESS) + u32::from(FIRST_ADDRESS - 1 + number));
-        let (namespace, tun) = Namespace::with_tun(address)?;
+        let namespace = Namespaces::network()?;
+        let tun = namespace.run(|| interface::tun(address)).context("cannot make a TUN device")?;
         switch.connect(address, tun);
         let mount_point = dir.join(&name);
         let kind = Kind { in_file: options.disk_in_file, failing: options.needs.failing_disk };
         let disk = Disk::new(&mount_point, kind, options.disk_bytes)?;
-        let group = Group::create(hierarchies, &name)?;
+        let group = Group::create(&name)?;
         let clock = match options.needs.own_clock {
             true => Some(Clock::new(dir.join(format!("{name}.clock")), options.monotonic_clock_too)?),
             false => None,
@@ -85,18 +77,8 @@ impl Machine {
     }
 
     fn way_in(&self) -> Result<Arc<dyn Fn() -> io::Result<()> + Send + Sync>> {
-        let (doors, namespace) = (self.group.doors()?, self.namespace.clone());
-        Ok(Arc::new(move || {
-            for door in &doors {
-                go_through(door)?;
-            }
-            namespace.enter()
-        }))
+        let enter_cgroups = self.group.cgroups.enter()?;
+        let namespace = self.namespace.clone();
+        Ok(Arc::new(move || enter_cgroups().and_then(|()| namespace.enter())))
     }
-}
-
-/// Moves this process into a control group.
-fn go_through(door: &File) -> io::Result<()> {
-    // SAFETY: one byte is written from a constant of one.
-    check(unsafe { libc::write(door.as_raw_fd(), c"0".as_ptr().cast(), 1) } as libc::c_int).map(drop)
 }

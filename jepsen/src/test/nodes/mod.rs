@@ -2,7 +2,7 @@
 //!
 //! A node has a network namespace whose one interface ends in our [`switch`], a small ext4 on a loop device whose power
 //! can be cut ([`disk`]), and control groups ([`cgroup`]). The harness is in a network and a mount table of its own
-//! too ([`sandbox`]), so that nothing of all this is seen outside, and nothing is left of it when the harness is gone.
+//! too, so that nothing of all this is seen outside, and nothing is left of it when the harness is gone.
 //!
 //! [`Nodes`] does to nodes what nemeses ask for, and knows which nodes should be running: an exit that nobody ordered is
 //! an error.
@@ -13,9 +13,7 @@ pub mod failing_disk;
 mod fuse;
 mod loop_device;
 pub mod machine;
-mod namespace;
 mod needs;
-pub mod sandbox;
 mod status;
 
 pub use jepsen::clock;
@@ -46,7 +44,6 @@ use crate::{
     process::{Cluster, Node, Target},
     reconfigure::membership,
 };
-use cgroup::Hierarchies;
 use link::Link;
 use machine::{Excuse, Machine};
 pub use needs::Needs;
@@ -97,7 +94,6 @@ pub struct Nodes {
     machines: Vec<Machine>,
     switch: Switch,
     endpoints: watch::Sender<Vec<String>>,
-    hierarchies: Hierarchies,
     target: Target,
     dir: PathBuf,
     options: Options,
@@ -115,18 +111,16 @@ pub struct Lost {
 }
 
 impl Nodes {
-    /// Starts members with their logs in files of `dir` and waits until all serve. The harness must be in its
-    /// [`sandbox`].
+    /// Starts members with their logs in files of `dir` and waits until all serve. The harness must be in a
+    /// network and a mount namespace of its own.
     pub async fn start(target: &Target, dir: &Path, options: Options) -> Result<Nodes> {
-        let hierarchies = Hierarchies::find()?;
-        hierarchies.sweep()?;
-        options.needs.check(&hierarchies, target.binary())?;
+        options.needs.check(target.binary())?;
         let switch = Switch::start(options.seed)?;
         let tun = interface::tun(HARNESS_ADDRESS).context("cannot make the harness's own TUN device")?;
         switch.connect(HARNESS_ADDRESS, tun);
         let numbered = u8::try_from(options.size).context("too many nodes")?;
         let machines = block_in_place(|| {
-            let set_up = |number| Machine::set_up(number, dir, &options, &hierarchies, &switch);
+            let set_up = |number| Machine::set_up(number, dir, &options, &switch);
             (1..=numbered).map(set_up).collect::<Result<Vec<Machine>>>()
         })?;
         let flags = flags(target, &options);
@@ -135,8 +129,7 @@ impl Nodes {
         let (endpoints, _) = watch::channel(cluster.endpoints());
         let (target, dir) = (target.clone(), dir.to_path_buf());
         let random = StdRng::seed_from_u64(options.seed);
-        let mut nodes =
-            Nodes { cluster, machines, switch, endpoints, hierarchies, target, dir, options, numbered, random };
+        let mut nodes = Nodes { cluster, machines, switch, endpoints, target, dir, options, numbered, random };
         if let Err(error) = nodes.cluster.start_stopped().await {
             return Err(error.context(nodes.log_tails()));
         }
@@ -362,7 +355,7 @@ impl Nodes {
 
     /// Lets a node do nothing until it is resumed.
     pub fn pause(&mut self, node: usize) -> Result<()> {
-        match self.hierarchies.freezes() {
+        match self.machines[node].group.freezes()? {
             true => block_in_place(|| self.machines[node].group.freeze())?,
             false => self.cluster.nodes[node].signal(libc::SIGSTOP)?,
         }
@@ -374,7 +367,7 @@ impl Nodes {
         if !self.machines[node].frozen {
             return Ok(());
         }
-        match self.hierarchies.freezes() {
+        match self.machines[node].group.freezes()? {
             true => self.machines[node].group.thaw()?,
             false => self.cluster.nodes[node].signal(libc::SIGCONT)?,
         }
@@ -385,9 +378,7 @@ impl Nodes {
     /// Adds a member on a machine of its own, starts it, and promotes it if it is a learner. Gives its index, the last.
     pub async fn add_member(&mut self, learner: bool) -> Result<usize> {
         self.numbered = self.numbered.checked_add(1).context("too many nodes")?;
-        let machine = block_in_place(|| {
-            Machine::set_up(self.numbered, &self.dir, &self.options, &self.hierarchies, &self.switch)
-        })?;
+        let machine = block_in_place(|| Machine::set_up(self.numbered, &self.dir, &self.options, &self.switch))?;
         let mut node = machine.node(&self.target, &flags(&self.target, &self.options))?;
         let first = self.random.random_range(0..self.len());
         let log_lengths: Vec<u64> = self.cluster.nodes.iter().map(Node::log_length).collect();

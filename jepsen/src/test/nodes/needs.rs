@@ -6,8 +6,9 @@
 use std::{fs::OpenOptions, path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
+use test_machine::Cgroups;
 
-use super::{cgroup::Hierarchies, clock};
+use super::clock;
 
 /// What goes beyond namespaces, TUN and loop devices, without which there are no nodes at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,12 +40,9 @@ impl Needs {
     }
 
     /// An error that names the first that is not there.
-    pub fn check(&self, hierarchies: &Hierarchies, binary: &Path) -> Result<()> {
-        ensure!(!self.cpu_limit || hierarchies.limits_cpu(), "there is no control group with a cpu controller");
-        ensure!(
-            !self.memory_limit || hierarchies.limits_memory(),
-            "there is no control group with a memory controller"
-        );
+    pub fn check(&self, binary: &Path) -> Result<()> {
+        ensure!(!self.cpu_limit || Cgroups::offers("cpu")?, "there is no control group with a cpu controller");
+        ensure!(!self.memory_limit || Cgroups::offers("memory")?, "there is no control group with a memory controller");
         if self.failing_disk {
             let fuse = OpenOptions::new().read(true).write(true).open("/dev/fuse");
             fuse.context("there is no FUSE")?;

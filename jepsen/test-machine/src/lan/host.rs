@@ -3,22 +3,18 @@
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    io::{BufRead as _, BufReader},
     net::Ipv4Addr,
-    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use parking_lot::Mutex;
 
-use super::{HOSTS_MAX, Process, process, shell};
-use crate::{BOOT, NAMESPACES, cgroups::Cgroups};
+use super::{HOSTS_MAX, Process, shell};
+use crate::{Cgroups, Machine, Namespaces, bridge, nested_files};
 
 /// Comes first in the `PATH` of each machine, and is on its disk.
 const BIN: &str = "/run/machine/bin";
-/// PID 1 reaps the orphans of the machine while it waits.
-const INIT: &str = "echo booted; while :; do sleep 1000000 & wait; done";
 
 /// A machine with its own network, processes, mounts and cgroups. `/etc`, `/var/lib` and `/var/log` are on its disk, and
 /// it sees the rest of the test's files. It runs until it is powered off or the test ends.
@@ -26,15 +22,8 @@ pub struct Host {
     number: u8,
     name: String,
     lan: PathBuf,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<Machine>>,
     pub(super) containerd: Mutex<Option<Process>>,
-}
-
-struct Running {
-    unshare: Child,
-    init: u32,
-    /// Removed at power-off. Otherwise they go with those of the test machine, in which they are nested.
-    cgroups: std::mem::ManuallyDrop<Cgroups>,
 }
 
 impl Host {
@@ -64,47 +53,24 @@ impl Host {
     pub fn power_on(&self) {
         assert!(!self.is_on(), "{} is on", self.name);
         fs::create_dir_all(self.disk().join("bin")).expect("the directory is writable");
-        let cgroups = Cgroups::named(&self.name).expect("failed to set up cgroups");
-        // The test machine's overlays are unmounted, because the kernel limits how deeply overlayfs can be stacked.
-        let script = format!("mount --make-rprivate /; umount -l /etc /var/lib\n{BOOT}\nip link delete eth0\n{INIT}");
-        let mut command = Command::new("unshare");
-        command.args(NAMESPACES).args(["sh", "-c", &script]).stdin(Stdio::null()).stdout(Stdio::piped());
-        command
-            .env("ADDRESS", self.address().to_string())
-            .env("MACHINE_NAME", &self.name)
-            .env("MACHINE_DISK", self.disk());
-        command.stderr(File::create(self.log("boot")).expect("the directory is writable"));
-        cgroups.unshare(&mut command).expect("failed to set up cgroups");
-        let mut unshare = command.spawn().expect("util-linux is installed");
-        let mut lines = BufReader::new(unshare.stdout.take().expect("the stream is piped")).lines();
-        assert!(
-            lines.any(|line| line.is_ok_and(|line| line == "booted")),
-            "{} did not boot: {:?}",
-            self.name,
-            fs::read_to_string(self.log("boot"))
-        );
-        let init = process::child_of(unshare.id()).expect("the machine runs");
-        *self.running.lock() = Some(Running { unshare, init, cgroups: std::mem::ManuallyDrop::new(cgroups) });
-
-        // The MAC address is fixed, so that the neighbours' ARP entries stay valid across reboots.
-        let name = &self.name;
-        let number = self.number;
+        let cgroups = Cgroups::create(&self.name).expect("failed to set up cgroups");
         let address = self.address();
-        shell(&format!(
-            "ip link add name {name} type veth peer name eth0 address 02:00:00:00:00:{number:02x} netns {init}
-             ip link set {name} master br0 up"
-        ));
+        let log = File::create(self.log("boot")).expect("the directory is writable");
+        let machine = Machine::boot(&self.name, cgroups, &nested_files(), |boot| {
+            boot.env("ADDRESS", address.to_string()).env("HAS_DISK", "1").current_dir(self.disk()).stderr(log)
+        });
+        let machine = machine.unwrap_or_else(|error| panic!("{error}: {:?}", fs::read_to_string(self.log("boot"))));
+        bridge::connect(&machine, &self.name, self.number).expect("the bridge exists");
+        *self.running.lock() = Some(machine);
         self.must(&format!("ip link set eth0 up; ip address add {address}/24 dev eth0; ip route add default dev eth0"));
         self.start_containerd();
     }
 
     /// Kills all processes. The peers are not told that their connections have ended. Writes that were not synced are kept.
     pub fn power_off(&self) {
-        let Some(mut running) = self.running.lock().take() else { return };
+        let Some(machine) = self.running.lock().take() else { return };
         shell(&format!("ip link delete {}", self.name));
-        process::signal(running.init, libc::SIGKILL);
-        running.unshare.wait().expect("it is a child");
-        drop(std::mem::ManuallyDrop::into_inner(running.cgroups));
+        machine.kill().expect("the cgroups are empty");
     }
 
     /// Powers off, replaces the disk by an empty one, and boots. Programs from [`Self::install`] stay.
@@ -160,7 +126,12 @@ impl Host {
     }
 
     pub(super) fn path_if_on(&self, absolute: &str) -> Option<PathBuf> {
-        Some(format!("/proc/{}/root{absolute}", self.running.lock().as_ref()?.init).into())
+        Some(self.running.lock().as_ref()?.path(absolute))
+    }
+
+    /// The machine's network, for threads of the test.
+    pub fn network(&self) -> Namespaces {
+        self.running.lock().as_ref().expect("the machine is on").network().expect("the machine runs")
     }
 
     /// Writes a file, and creates the directories above it.
@@ -181,37 +152,16 @@ impl Host {
     /// A command that runs on this machine. Its process is `nsenter`, and `program` is the child of that.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let running = self.running.lock();
-        let running = running.as_ref().unwrap_or_else(|| panic!("{} is off", self.name));
-        let mut command = Command::new("nsenter");
-        command.args([
-            "--target",
-            &running.init.to_string(),
-            "--net",
-            "--mount",
-            "--uts",
-            "--ipc",
-            "--pid",
-            "--cgroup",
-            "--",
-        ]);
-        command.arg(program).stdin(Stdio::null());
-        command.env("PATH", format!("{BIN}:{}", std::env::var("PATH").unwrap_or_default()));
-        // The test's proxy cannot be reached from here.
-        for variable in ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"] {
-            command.env_remove(variable);
-        }
-        let enter = running.cgroups.enter().expect("the cgroups exist");
-        // SAFETY: between fork and exec, the closure only writes to files that are already open.
-        unsafe { command.pre_exec(enter) };
+        let machine = running.as_ref().unwrap_or_else(|| panic!("{} is off", self.name));
+        let mut command = machine.command(Path::new("/"), program).expect("the cgroups exist");
+        command.stdin(Stdio::null()).env("PATH", format!("{BIN}:{}", std::env::var("PATH").unwrap_or_default()));
         command
     }
 
     /// Runs a script with `sh -e`, and returns whether it succeeded and what it printed. A command that it leaves in the
     /// background must redirect its output.
     pub fn run(&self, script: &str) -> (bool, String) {
-        let output = self.command("sh").arg("-ec").arg(format!("exec 2>&1\n{script}")).output();
-        let output = output.expect("util-linux is installed");
-        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned())
+        crate::shell::output(self.command("sh"), script)
     }
 
     /// Runs a script that must succeed, and returns what it printed.

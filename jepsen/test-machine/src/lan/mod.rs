@@ -15,7 +15,7 @@ use std::{
 };
 
 pub use self::{host::Host, process::Process, runtime::Container};
-use crate::{image, is_init};
+use crate::{bridge, image, is_init};
 
 pub const TEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
 /// A directory that the test and all machines share.
@@ -26,10 +26,7 @@ const HOSTS_MAX: u8 = 32;
 const LOG_LINES: usize = 50;
 
 /// `blocked` holds pairs of bridge ports. Filtering by port also covers the packets of pods and of virtual addresses.
-const BRIDGE: &str = "
-ip link delete eth0
-ip link add br0 address 02:00:00:00:00:fe type bridge
-ip link set br0 up
+const FILTER: &str = "
 nft -f - <<END
 table bridge lan {
     set blocked { type ifname . ifname; }
@@ -54,10 +51,12 @@ impl Lan {
         for path in [&shared, &directory.join("logs"), Path::new(SHARED)] {
             fs::create_dir_all(path).expect("the directory is writable");
         }
-        must(Command::new("mount").arg("--bind").arg(&shared).arg(SHARED));
+        let mounted = Command::new("mount").arg("--bind").arg(&shared).arg(SHARED).status();
+        assert!(mounted.expect("util-linux is installed").success());
         let busybox = image::busybox_archive(&[image::NAME]).expect("busybox-static is installed");
         fs::write(shared.join(IMAGE), busybox).expect("the directory is writable");
-        shell(&format!("{BRIDGE}\nip address add {TEST_ADDRESS}/24 dev br0"));
+        bridge::create().expect("the kernel has bridges");
+        shell(&format!("ip link delete eth0{FILTER}\nip address add {TEST_ADDRESS}/24 dev br0"));
         Self { directory: directory.to_owned(), hosts: AtomicU8::new(0) }
     }
 
@@ -102,10 +101,5 @@ pub fn print_logs(directory: &Path) {
 
 /// Runs a script in the network of the bridge.
 fn shell(script: &str) {
-    must(Command::new("sh").arg("-ec").arg(script));
-}
-
-fn must(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    crate::shell::execute(script).unwrap_or_else(|error| panic!("{error}"));
 }

@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use crate::machine::signal;
+
 /// It goes on running when this is dropped.
 #[derive(Clone)]
 pub struct Process {
@@ -73,18 +75,13 @@ impl Process {
     }
 }
 
-pub(super) fn signal(pid: u32, number: i32) {
-    // SAFETY: kill has no preconditions, and only reaches processes in the test machine's PID namespace.
-    unsafe { libc::kill(i32::try_from(pid).expect("a PID fits in i32"), number) };
-}
-
 fn has_active_thread(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let mut states = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
     states.any(|status| ["\nState:\tR", "\nState:\tS"].iter().any(|state| status.contains(state)))
 }
 
-pub(super) fn child_of(parent: u32) -> Option<u32> {
+fn child_of(parent: u32) -> Option<u32> {
     let is_child = |pid: &u32| {
         fs::read_to_string(format!("/proc/{pid}/status"))
             .is_ok_and(|status| status.contains(&format!("\nPPid:\t{parent}\n")))

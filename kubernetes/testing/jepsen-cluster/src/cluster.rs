@@ -1,15 +1,6 @@
 //! Three servers and a worker, each on a test machine. Their traffic to each other goes through `jepsen`'s switch.
 
-use std::{
-    fs::{self, File},
-    io,
-    net::Ipv4Addr,
-    os::{fd::AsRawFd as _, unix::fs::symlink},
-    path::Path,
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{fs, io, net::Ipv4Addr, os::unix::fs::symlink, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api_client::Client;
@@ -105,15 +96,9 @@ impl Cluster {
     /// Routes a machine's packets for the other machines through the switch. The test's own stay on the bridge.
     fn connect(&self, machine: usize) -> Result<()> {
         let host = &self.hosts[machine];
-        let network = File::open(host.path("/proc/1/ns/net"))?;
         let own = Ipv4Addr::new(10, 77, 0, host.address().octets()[3]);
-        let tun = thread::spawn(move || {
-            // SAFETY: the descriptor is open, and only this thread changes its namespace.
-            jepsen::system::check(unsafe { libc::setns(network.as_raw_fd(), libc::CLONE_NEWNET) })?;
-            interface::tun(own)
-        });
-        self.switch
-            .connect(host.address(), tun.join().expect("it does not panic").context("cannot make a TUN device")?);
+        let tun = host.network().run(|| interface::tun(own)).context("cannot make a TUN device")?;
+        self.switch.connect(host.address(), tun);
         for other in self.hosts.iter().filter(|other| other.address() != host.address()) {
             host.must(&format!("ip route add {} dev {} src {}", other.address(), interface::NAME, host.address()));
         }

@@ -284,7 +284,7 @@ fn a_udp_flow_moves_when_its_endpoint_is_removed() {
     world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": ports}), &["10.1.0.2"]);
     let (sender, receiver) = std::sync::mpsc::channel();
     // The client keeps one socket, so that the kernel sees one flow.
-    world.node.new_thread().spawn(move || {
+    world.node.spawn(move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         let mut buffer = [0; 64];

@@ -192,7 +192,7 @@ pub fn start<F>(
     F: Future<Output = Result<(), network::Error>>,
 {
     let client = api.client();
-    host.new_thread().spawn(move || {
+    host.spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { component(client, stop).await }).unwrap();
     });

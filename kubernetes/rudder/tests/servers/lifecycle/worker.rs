@@ -1,6 +1,6 @@
 //! A second machine that joins.
 
-use std::{cell::RefCell, fs};
+use std::fs;
 
 use api_client::{
     Client,
@@ -10,7 +10,7 @@ use http::Method;
 use schema::ObjectExt as _;
 use testkit::{
     image,
-    second::Machine,
+    second::{self, Machine},
     until,
     workloads::{self, deployment, job, logs, service},
 };
@@ -20,7 +20,7 @@ use crate::PROGRAM;
 
 const LOG: &str = "/run/rudder.log";
 
-pub struct Worker(RefCell<Machine>);
+pub struct Worker(Machine);
 
 impl Drop for Worker {
     fn drop(&mut self) {
@@ -32,20 +32,20 @@ impl Drop for Worker {
 
 impl Worker {
     pub fn new() -> Self {
-        Self(Machine::start().into())
+        Self(second::start())
     }
 
     fn must(&self, script: &str) -> String {
-        self.0.borrow_mut().must(script)
+        self.0.must(script)
     }
 
     fn refused(&self, arguments: &str, cause: &str) {
-        let (succeeded, printed) = self.0.borrow_mut().run(&format!("timeout 60 {PROGRAM} {arguments}"));
+        let (succeeded, printed) = self.0.run(&format!("timeout 60 {PROGRAM} {arguments}"));
         assert!(!succeeded && printed.contains(cause), "{arguments}: {printed}");
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.0.borrow().path(LOG)).unwrap_or_default()
+        fs::read_to_string(self.0.path(LOG)).unwrap_or_default()
     }
 
     /// Starts `rudder join` with these arguments.
@@ -64,8 +64,7 @@ impl Worker {
 
     pub async fn stop(&mut self) {
         self.must("kill $(cat /run/rudder.pid)");
-        until("the worker has ended", async || !self.0.borrow_mut().run("readlink /proc/$(cat /run/rudder.pid)/exe").0)
-            .await;
+        until("the worker has ended", async || !self.0.run("readlink /proc/$(cat /run/rudder.pid)/exe").0).await;
     }
 
     pub async fn joins(&mut self, client: &Client) {
@@ -79,7 +78,7 @@ impl Worker {
 
         let secret = arguments.split('.').nth_back(1).expect("a token has three parts");
         assert!(!self.must("cat /proc/$(cat /run/rudder.pid)/cmdline").contains(secret));
-        assert!(!self.0.borrow_mut().run(&format!("grep -r {secret} /var/lib/rudder")).0);
+        assert!(!self.0.run(&format!("grep -r {secret} /var/lib/rudder")).0);
         self.refused("", "this machine is a worker");
         self.refused("join https://10.88.0.1:6443 --node-name third", "--node-name third");
     }
@@ -88,7 +87,7 @@ impl Worker {
     pub async fn serves_pods(&mut self, client: &Client) {
         image::import(&[image::NAME]).expect("containerd runs");
         must(&format!("ctr -n k8s.io images export /run/image.tar {}", image::NAME));
-        fs::copy("/run/image.tar", self.0.borrow().path("/run/image.tar")).unwrap();
+        fs::copy("/run/image.tar", self.0.path("/run/image.tar")).unwrap();
         self.must("ctr -n k8s.io images import /run/image.tar");
 
         let mut web = deployment("web", "second");

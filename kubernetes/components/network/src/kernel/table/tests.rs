@@ -32,16 +32,13 @@ fn new_chain() -> Commands {
 
 /// Runs the test on a thread with a network namespace of its own, which the threads that it starts inherit.
 fn in_namespace(test: impl AsyncFnOnce(Table) + Send + 'static) {
-    let run = || {
-        // SAFETY: only this thread gets a new network namespace.
-        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "this test needs root");
+    test_machine::Namespaces::network().unwrap().run(|| {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let mut table = Table::new("t");
             table.ensure(&definition()).await.unwrap();
             test(table).await;
         });
-    };
-    std::thread::spawn(run).join().unwrap();
+    });
 }
 
 fn addresses(numbers: Range<u32>) -> Vec<Element> {
