@@ -51,8 +51,6 @@ impl Generator {
             match (field.name, field.target()) {
                 // The codec handles these two at the root of a document.
                 (".", Some((_, "TypeMeta"))) | ("managedFields", _) => {}
-                // The released structs are exhaustive, so a field that upstream added later stays in `unknown_fields`.
-                _ if mark(&field.marks, "since").is_some() => {}
                 (".", Some(embedded)) => fields.extend(self.fields(embedded)),
                 _ => fields.push(field.clone()),
             }

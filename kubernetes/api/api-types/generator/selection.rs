@@ -37,7 +37,7 @@ pub const PACKAGES: &[(&str, &str, &str)] = &[
     ("storagemigration.k8s.io/v1", "storagemigration", "StorageVersionMigration"),
 ];
 
-/// Enums whose values upstream's OpenAPI does not list, and released enums to which upstream has added a value.
+/// Enums whose values upstream's OpenAPI does not list.
 /// `Variant=value` names a value that is no identifier.
 pub const ENUMS: &[(&str, &str)] = &[
     ("ConditionStatus", "True,False,Unknown"),
@@ -82,7 +82,6 @@ pub const ENUMS: &[(&str, &str)] = &[
          Dockercfg=kubernetes.io/dockercfg,Opaque,ServiceAccountToken=kubernetes.io/service-account-token,\
          TLS=kubernetes.io/tls",
     ),
-    ("StatefulSetUpdateStrategyType", "OnDelete,RollingUpdate"),
     ("StorageMedium", "HugePages,Memory"),
     ("VolumeLifecycleMode", "Ephemeral,Persistent"),
 ];

@@ -54,11 +54,7 @@ fn check_round_trip<K: ApiObject + Default + PartialEq>() {
 
     // The API server's encoder writes the same zero values.
     let encoded = schema::encode_json(&json!({"apiVersion": api_version, "kind": kind}), &type_);
-    let mut expected: Value = serde_json::from_slice(&encoded).unwrap();
-    // Upstream added this field after the struct was released. It is kept in `unknown_fields`, and has no zero value.
-    if kind == "CSINode" {
-        assert_eq!(expected.as_object_mut().unwrap().remove("status"), Some(json!({})));
-    }
+    let expected: Value = serde_json::from_slice(&encoded).unwrap();
     assert_eq!(empty.to_json(), expected, "{kind}");
 }
 

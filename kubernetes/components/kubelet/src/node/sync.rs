@@ -22,7 +22,6 @@ use super::{
     pod_cidr::PodCidr,
     reference,
     status::{CONTROLLER_MANAGED_ATTACH, CREATES_LOCAL_VOLUMES, RUNTIME_TIMEOUT, RuntimeInfo},
-    user_namespace,
 };
 use crate::{
     time::Time,
@@ -183,7 +182,7 @@ async fn reconcile_metadata(
 fn comparable(status: &NodeStatus) -> NodeStatus {
     let mut status = status.clone();
     // It does not change while the kubelet runs, and an older API server drops it.
-    status.node_info.unknown_fields.remove(user_namespace::FIELD);
+    status.node_info.running_in_user_namespace = None;
     for condition in &mut status.conditions {
         condition.last_heartbeat_time = None;
     }

@@ -5,23 +5,16 @@
 use std::fs;
 
 use api_types::core::NodeSystemInfo;
-use serde_json::Value;
 
 use crate::Options;
 
-/// The field is newer than its struct, so it is among the unknown ones.
-pub const FIELD: &str = "runningInUserNamespace";
 /// The `uid_map` of the initial user namespace.
 const IDENTITY: [&str; 3] = ["0", "0", "4294967295"];
 
 pub fn report(options: &Options, info: &mut NodeSystemInfo) {
-    if options.is_enabled("KubeletInUserNamespace") {
-        // A kernel without user namespaces has no such file.
-        let is_inside = fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_nested(&map));
-        info.unknown_fields.insert(FIELD, &Value::Bool(is_inside));
-    } else {
-        info.unknown_fields.remove(FIELD);
-    }
+    // A kernel without user namespaces has no such file.
+    let is_inside = || fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_nested(&map));
+    info.running_in_user_namespace = options.is_enabled("KubeletInUserNamespace").then(is_inside);
 }
 
 fn is_nested(uid_map: &str) -> bool {
@@ -47,9 +40,9 @@ mod tests {
         let mut options = Options::default();
         let mut info = NodeSystemInfo::default();
         report(&options, &mut info);
-        assert!(info.to_json()[FIELD].is_boolean());
+        assert!(info.to_json()["runningInUserNamespace"].is_boolean());
         options.document["featureGates"]["KubeletInUserNamespace"] = false.into();
         report(&options, &mut info);
-        assert_eq!(info.to_json().get(FIELD), None);
+        assert_eq!(info.to_json().get("runningInUserNamespace"), None);
     }
 }

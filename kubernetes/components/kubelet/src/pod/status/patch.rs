@@ -41,6 +41,7 @@ fn merge(old: &PodStatus, generated: &PodStatus) -> PodStatus {
         resource_claim_statuses: old.resource_claim_statuses.clone(),
         extended_resource_claim_status: old.extended_resource_claim_status.clone(),
         node_allocatable_resource_claim_statuses: old.node_allocatable_resource_claim_statuses.clone(),
+        volume_health: old.volume_health.clone(),
         unknown_fields: old.unknown_fields.clone(),
         ..generated.clone()
     }
@@ -117,6 +118,7 @@ mod tests {
         let status = |ready: bool| {
             json!({
                 "nominatedNodeName": "n", "future": 1, "resourceClaimStatuses": [{"name": "gpu"}],
+                "volumeHealth": [{"name": "data"}],
                 "conditions": [
                     {"type": "DisruptionTarget", "status": "True"},
                     {"type": "Ready", "status": if ready { "True" } else { "False" }, "future": 2},

@@ -159,11 +159,17 @@ fn with_fields(path: &str, fields: serde_json::Value) -> Result<(), Unsupported>
 
 #[test]
 fn alpha_fields_are_refused_unless_they_ask_for_nothing() {
-    for (_, field, paths) in ALPHA {
+    for (type_name, field, paths) in ALPHA {
+        let value = match *type_name {
+            "VolumeMount" => json!(["noexec"]),
+            "HTTPGetAction" => json!("HTTP2"),
+            "GRPCAction" => json!("TLS"),
+            _ => json!(7),
+        };
         for path in paths.split(' ') {
             assert_eq!(with_fields(path, json!({})), Ok(()), "{path}");
-            let error = with_fields(path, json!({*field: 7})).expect_err(path).to_string();
-            assert!(error.contains(&format!("`{field}: 7`")), "{path}: {error}");
+            let error = with_fields(path, json!({*field: value})).expect_err(path).to_string();
+            assert!(error.contains(&format!("`{field}: {value}`")), "{path}: {error}");
         }
     }
     for (path, fields) in [
