@@ -48,7 +48,7 @@ fn history(key: &str) -> String {
 fn until(ask: impl Fn() -> Value, is_wanted: impl Fn(&Value) -> bool) -> Value {
     launch::wait::poll_blocking(|| {
         let answer = ask();
-        if is_wanted(&answer) { Ok(answer) } else { Err(answer) }
+        if is_wanted(&answer) { Ok(answer) } else { Err(answer.to_string()) }
     })
 }
 

@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Blocks the thread until `attempt` succeeds. The panic shows the last error.
 #[track_caller]
-pub fn poll_blocking<T, E: Display>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
+pub fn poll_blocking<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let began = Instant::now();
     loop {
         match attempt() {

@@ -17,7 +17,7 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     process::{Child, Command, Stdio},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::{FutureExt, future::LocalBoxFuture};
@@ -29,6 +29,8 @@ use testkit_api::Api;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+/// The limit of every wait. It is generous because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The target of the link that is the kubelet's directory.
 const ROOT: &str = "/run/disk/kubelet";
 
@@ -188,7 +190,15 @@ fn mounts(text: &str) -> Vec<String> {
 }
 
 async fn until<T>(what: impl Fn() -> String, poll: impl Fn() -> Option<T>) -> T {
-    testkit::eventually(std::fmt::from_fn(|f| f.write_str(&what())), async || poll()).await
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        if let Some(found) = poll() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "waited in vain for {}", what());
+        // A delay: the conditions are on files and mounts of other processes, which have no common event.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// A pod whose container runs a script, leaves the output in `/run/out/NAME`, and exits when that file is removed.

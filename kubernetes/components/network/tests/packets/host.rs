@@ -52,7 +52,7 @@ impl Host {
 
     /// Waits until the script succeeds.
     pub fn eventually(&self, script: &str) {
-        crate::poll_blocking(|| match self.try_sh(script) {
+        poll_blocking(|| match self.try_sh(script) {
             (_, true) => Ok(()),
             (output, false) => Err(format!("{script}\n{output}")),
         });

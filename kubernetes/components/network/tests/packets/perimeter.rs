@@ -35,7 +35,7 @@ fn with_neighbour(direct_clients: &[&str]) -> World {
 
 fn expect_open(world: &World, is_open: bool) {
     for address in PRIVATE {
-        crate::poll_blocking(|| match request(&world.outside, address) {
+        poll_blocking(|| match request(&world.outside, address) {
             response if (response != "nothing") == is_open => Ok(()),
             response => Err(format!("{address} responds {response:?}")),
         });
@@ -80,7 +80,7 @@ fn a_node_publishes_the_other_addresses_of_its_interface() {
     let world = World::new();
     world.network();
     world.node.sh("ip address add 192.168.7.2/24 dev eth0; ip address add fd00:7::2/64 dev eth0 nodad");
-    crate::poll_blocking(|| {
+    poll_blocking(|| {
         let annotation = &world.api.list("nodes")[0]["metadata"]["annotations"]["rudder.io/other-addresses"];
         (annotation == "192.168.7.2,fd00:7::2").then_some(()).ok_or(annotation.to_string())
     });

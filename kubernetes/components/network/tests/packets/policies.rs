@@ -144,9 +144,7 @@ fn addresses_of_no_known_pod_are_dropped() {
     world.second.sh("ip addr add fe80::3/64 dev eth0 nodad");
     let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
     let link_local = format!("[fe80::3%{}]:8080", index.trim());
-    crate::poll_blocking(|| {
-        request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
-    });
+    poll_blocking(|| request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into()));
 
     world.policy("closed", deny_all("first"));
     world.policies();
@@ -186,7 +184,7 @@ fn an_ipv4_cluster_filters_ipv6_only_on_its_own_bridge() {
     assert_eq!(world.node.sh(&format!("cat {SYSCTL}")), "0\n");
 
     // Only the bridge's option drops the packets. This cannot be shown first, because any sync may set the option.
-    crate::poll_blocking(|| {
+    poll_blocking(|| {
         world.node.sh("ip link set cni0 type bridge nf_call_ip6tables 0");
         request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
     });

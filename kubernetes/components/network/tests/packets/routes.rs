@@ -137,7 +137,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     stranger.eventually("busybox ping -c 1 -W 1 10.0.1.7");
     api.put("nodes", json!({"metadata": {"name": "third"}, "status": addresses(9)}));
     socket.set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
-    let received = crate::poll_blocking(|| {
+    let received = poll_blocking(|| {
         send("as a node");
         datagram(&socket).map_err(|error| error.to_string())
     });
