@@ -50,12 +50,12 @@ impl Roster {
     }
 
     /// Whether a member was added as a voter, and does not vote yet.
-    pub fn is_catching_up(&self, id: u64) -> bool {
+    pub(crate) fn is_catching_up(&self, id: u64) -> bool {
         self.voting().contains(&id) && self.membership().voter_ids().all(|voter| voter != id)
     }
 
     /// The members that count as voters outside: those that join as such, too.
-    pub fn voting(&self) -> BTreeSet<u64> {
+    pub(crate) fn voting(&self) -> BTreeSet<u64> {
         let membership = self.membership();
         membership.nodes().filter(|(id, peer)| is_voting(membership, **id, peer)).map(|(id, _)| *id).collect()
     }

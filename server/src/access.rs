@@ -26,7 +26,7 @@ pub enum Allowed {
 }
 
 impl Allowed {
-    pub fn from_list(list: impl IntoIterator<Item = String>) -> Allowed {
+    pub(crate) fn from_list(list: impl IntoIterator<Item = String>) -> Allowed {
         let list: BTreeSet<String> = list.into_iter().collect();
         if list.is_empty() || list.contains("*") { Allowed::All } else { Allowed::Only(list) }
     }

@@ -162,7 +162,7 @@ impl DataDir {
     ///
     /// # Errors
     /// When there was a log, and it is gone.
-    pub async fn prepare_log(
+    pub(crate) async fn prepare_log(
         &self,
         disk: &Arc<dyn Disk>,
         segment_bytes: u64,

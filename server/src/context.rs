@@ -121,7 +121,7 @@ impl Context {
     }
 
     /// The same on behalf of a client: what it may do is checked again when the command is applied.
-    pub fn propose_by(&self, caller: &Caller, op: Op) -> impl Future<Output = Result<Outcome, Status>> + Send {
+    pub(crate) fn propose_by(&self, caller: &Caller, op: Op) -> impl Future<Output = Result<Outcome, Status>> + Send {
         if !self.auth.is_enabled() {
             return Either::Left(self.propose_command(Command { op: Some(op), auth: None }));
         }
@@ -156,7 +156,7 @@ impl Context {
     }
 
     /// Returns once this member has applied all that was committed when the call began.
-    pub async fn read_barrier(&self) -> Result<(), Status> {
+    pub(crate) async fn read_barrier(&self) -> Result<(), Status> {
         let began = Instant::now();
         let read = self.node.read_index().await;
         self.metrics.read_index_took(began.elapsed(), read.is_ok());
@@ -167,7 +167,7 @@ impl Context {
     ///
     /// # Errors
     /// `AuthOldRevision` when users or roles have changed meanwhile. (etcd: `v3_server.go`, doSerialize.)
-    pub fn read_by<T>(
+    pub(crate) fn read_by<T>(
         &self,
         caller: &Caller,
         check: impl FnOnce(&AuthState, Option<&AuthInfo>) -> Result<(), EtcdError> + Send,
@@ -188,7 +188,7 @@ impl Context {
     }
 
     /// The status that etcd answers for a request that Raft did not carry out.
-    pub fn raft_error(&self, error: RaftError) -> Status {
+    pub(crate) fn raft_error(&self, error: RaftError) -> Status {
         match error {
             RaftError::NoLeader => EtcdError::NoLeader.into(),
             RaftError::Timeout => EtcdError::Timeout.into(),
@@ -203,19 +203,19 @@ impl Context {
     }
 
     /// A refusal by etcd's rules is an answer; a failure of this node's disk stops the node.
-    pub fn read_error(&self, error: ReadError) -> Status {
+    pub(crate) fn read_error(&self, error: ReadError) -> Status {
         match error {
             ReadError::Request(refusal) => refusal.into(),
             ReadError::Local(failure) => self.storage_error(failure),
         }
     }
 
-    pub fn storage_error(&self, error: StorageError) -> Status {
+    pub(crate) fn storage_error(&self, error: StorageError) -> Status {
         self.local_failure(error)
     }
 
     /// The answer to a command that was applied as another kind of command: the log and the store disagree.
-    pub fn wrong_outcome(&self, rpc: &str, outcome: &Outcome) -> Status {
+    pub(crate) fn wrong_outcome(&self, rpc: &str, outcome: &Outcome) -> Status {
         self.local_failure(format!("applying a {rpc} gave {outcome:?}"))
     }
 

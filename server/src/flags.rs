@@ -17,7 +17,7 @@ use strsim::levenshtein;
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
 /// The flags without which a member starts all the same, and admits more than it was meant to.
-pub const RESTRICTIONS: &[&str] = &[
+pub(crate) const RESTRICTIONS: &[&str] = &[
     "cipher-suites",
     "client-cert-allowed-cn",
     "client-cert-allowed-hostname",
@@ -353,11 +353,11 @@ impl Flags {
     }
 
     /// None given yet, for what a configuration file holds.
-    pub fn of_file() -> Flags {
+    pub(crate) fn of_file() -> Flags {
         Flags { is_from_file: true, ..Flags::default() }
     }
 
-    pub fn is_from_file(&self) -> bool {
+    pub(crate) fn is_from_file(&self) -> bool {
         self.is_from_file
     }
 
@@ -383,7 +383,7 @@ impl Flags {
     }
 
     /// Whether one of the [`RESTRICTIONS`] is in use.
-    pub fn restricts(&self, name: &str) -> bool {
+    pub(crate) fn restricts(&self, name: &str) -> bool {
         find(name).is_some_and(|flag| ![flag.default, "", "*"].contains(&self.get(name)))
     }
 }
@@ -397,7 +397,7 @@ pub fn name_of(name: &str) -> Option<&'static str> {
     find(name).filter(|flag| flag.used != Use::Obsolete).map(|flag| flag.name)
 }
 
-pub fn is_bool(name: &str) -> bool {
+pub(crate) fn is_bool(name: &str) -> bool {
     find(name).is_some_and(|flag| flag.kind == Kind::Bool)
 }
 

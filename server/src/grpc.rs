@@ -275,7 +275,7 @@ pub enum Unary {
 
 impl Unary {
     /// Whether the answer may be large.
-    pub fn may_answer_much(self) -> bool {
+    pub(crate) fn may_answer_much(self) -> bool {
         !matches!(self, Unary::Put)
     }
 

@@ -106,4 +106,4 @@ use offline::urls;
 
 /// The release of etcd whose behaviour this is.
 pub const ETCD_VERSION: &str = "3.7.1";
-pub const ETCD_STORAGE_VERSION: &str = "3.7.0";
+pub(crate) const ETCD_STORAGE_VERSION: &str = "3.7.0";

@@ -159,7 +159,7 @@ pub enum Socket {
 
 impl Socket {
     /// Waits for the first byte, and leaves it where it is.
-    pub async fn begins_with_tls(&self) -> bool {
+    pub(crate) async fn begins_with_tls(&self) -> bool {
         let mut first = [MaybeUninit::uninit(); 1];
         let read = match self {
             Socket::Tcp(stream) => stream.async_io(Interest::READABLE, || SockRef::from(stream).peek(&mut first)).await,

@@ -62,14 +62,14 @@ impl Kind {
     }
 
     /// Counts that a unary call begins whose message, of so many bytes, is there.
-    pub fn begin_unary(self: Arc<Self>, bytes: usize) -> Unary {
+    pub(crate) fn begin_unary(self: Arc<Self>, bytes: usize) -> Unary {
         self.method.received.inc();
         self.method.received_bytes.inc_by(bytes as u64);
         Unary(self.begun())
     }
 
     /// Counts that a stream begins whose responses are not encoded.
-    pub fn begin_stream(self: Arc<Self>) -> Streamed {
+    pub(crate) fn begin_stream(self: Arc<Self>) -> Streamed {
         Streamed(self.begun())
     }
 
@@ -87,7 +87,7 @@ pub struct Unary(End);
 
 impl Unary {
     /// See [`End::pass_span`].
-    pub fn pass_span(&self, request: &mut Extensions) {
+    pub(crate) fn pass_span(&self, request: &mut Extensions) {
         self.0.pass_span(request);
     }
 
@@ -230,12 +230,12 @@ pub struct Sent {
 
 impl Sent {
     /// See [`End::pass_span`].
-    pub fn pass_span(&self, request: &mut Extensions) {
+    pub(crate) fn pass_span(&self, request: &mut Extensions) {
         self.end.pass_span(request);
     }
 
     /// None where the call has ended, as the headers say.
-    pub fn unless_ended(mut self, headers: &HeaderMap) -> Option<Sent> {
+    pub(crate) fn unless_ended(mut self, headers: &HeaderMap) -> Option<Sent> {
         match code(headers) {
             Some(code) => {
                 self.end.count(code);

@@ -61,7 +61,7 @@ impl Tuning {
     }
 
     /// What concerns the whole process, before there is anything else.
-    pub fn apply_to_process(&self) -> io::Result<()> {
+    pub(crate) fn apply_to_process(&self) -> io::Result<()> {
         if !self.is_log_synced {
             tracing::warn!("--unsafe-no-fsync: the log is not synced, and a crash of the machine loses data");
         }
@@ -72,7 +72,7 @@ impl Tuning {
     }
 
     /// Defragments if that frees enough. Blocks. (etcd: `server/etcdserver/bootstrap.go`, maybeDefragBackend.)
-    pub fn apply_to_store(&self, store: &Store) -> Result<(), storage::StorageError> {
+    pub(crate) fn apply_to_store(&self, store: &Store) -> Result<(), storage::StorageError> {
         store.pace_compaction(self.compaction_pace);
         if self.defrag_threshold_bytes == 0 {
             return Ok(());

@@ -574,7 +574,7 @@ pub(crate) struct Versions<'a>(Cursor<'a>);
 
 impl Versions<'_> {
     /// Moves to the first key not below `target`: by steps while it is near and ahead, else by a seek.
-    pub fn advance_to(&mut self, target: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn advance_to(&mut self, target: &[u8]) -> Result<(), StorageError> {
         for step in 0..STEPS_MAX {
             match self.0.raw.key() {
                 Some(at) if at < target => self.0.next(),

@@ -39,7 +39,7 @@ fn current() -> Option<Arc<dyn Host>> {
 }
 
 /// Whether what runs here runs on a simulated host: then everything must follow from the simulation.
-pub fn is_simulated() -> bool {
+pub(crate) fn is_simulated() -> bool {
     CURRENT.with_borrow(Option::is_some)
 }
 

@@ -61,7 +61,8 @@ mod txn;
 mod usage;
 
 pub use apply::{Applier, LogEntry, Payload, Prepared};
-pub use auth::{AuthChange, AuthState, ROOT, Right};
+use auth::ROOT;
+pub use auth::{AuthChange, AuthState, Right};
 pub use compact::Pace;
 pub use db::Defragmented;
 pub use error::{ReadError, StorageError};

@@ -263,7 +263,7 @@ impl Store {
     }
 
     /// The version of `key` written at `at`; None when it has been compacted away.
-    pub fn version_at(&self, key: &[u8], at: Revision) -> Result<Option<KeyValue>, StorageError> {
+    pub(crate) fn version_at(&self, key: &[u8], at: Revision) -> Result<Option<KeyValue>, StorageError> {
         self.inner.view().db.version(key, at)
     }
 

@@ -115,7 +115,7 @@ impl History {
     }
 
     /// When the last entry was written.
-    pub fn last_ns(&self) -> u64 {
+    pub(crate) fn last_ns(&self) -> u64 {
         self.entries.last().map_or(0, |last| last.time_ns)
     }
 

@@ -72,12 +72,12 @@ impl Store {
     }
 
     /// A lease that may have been granted.
-    pub fn lease_is_possible(&mut self, lease: i64) {
+    pub(crate) fn lease_is_possible(&mut self, lease: i64) {
         self.leases.entry(lease).or_insert(Lease::Possible);
     }
 
     /// Stands for all that tells this state from others that the same requests could have led to.
-    pub fn fingerprint(&self) -> u128 {
+    pub(crate) fn fingerprint(&self) -> u128 {
         self.fingerprint
     }
 

@@ -15,7 +15,7 @@ use crate::system::check;
 const NETMASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
 pub const NAME: &str = "pintle0";
 /// As large as jumbo frames: fewer packets for the switch to carry.
-pub const MTU: usize = 9000;
+pub(crate) const MTU: usize = 9000;
 /// What waits to be carried before the sender is held up.
 const QUEUE_PACKETS: libc::c_int = 4096;
 

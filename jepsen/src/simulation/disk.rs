@@ -32,7 +32,7 @@ use self::{
     inode::{Inode, SECTOR_BYTES},
     names::Names,
 };
-pub use self::{
+pub(crate) use self::{
     inode::{Survival, Tally},
     mount::Mount,
     names::NameRule,

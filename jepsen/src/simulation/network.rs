@@ -152,7 +152,7 @@ impl Network {
 
     /// The process of `node` has ended, and with it all calls that it answers or has made. This goes together with the
     /// end of its tasks, in the same step.
-    pub fn stop_serving(&self, node: u64, stop: Stop) {
+    pub(crate) fn stop_serving(&self, node: u64, stop: Stop) {
         let state = &mut *self.wire.state.lock();
         let host = state.node(node);
         host.paused_since = None;
@@ -196,7 +196,7 @@ impl Network {
     }
 
     /// What all links are that have not been set.
-    pub fn set_default_link(&self, link: Link) {
+    pub(crate) fn set_default_link(&self, link: Link) {
         let state = &mut *self.wire.state.lock();
         state.links.values_mut().for_each(|state| state.link = link.clone());
         state.default_link = link;
@@ -216,7 +216,7 @@ impl Network {
     }
 
     /// What waits passes.
-    pub fn unblock(&self, from: u64, to: u64) {
+    pub(crate) fn unblock(&self, from: u64, to: u64) {
         let state = &mut *self.wire.state.lock();
         let wire::State { rng, links, .. } = state;
         let Some(link) = links.get_mut(&(from, to)) else { return };
@@ -237,7 +237,7 @@ impl Network {
     }
 
     /// All connections between two nodes break at once.
-    pub fn reset(&self, a: u64, b: u64) {
+    pub(crate) fn reset(&self, a: u64, b: u64) {
         self.wire.break_calls(&unavailable("connection reset"), |_, call| {
             (call.from, call.to) == (a, b) || (call.from, call.to) == (b, a)
         });

@@ -8,7 +8,7 @@ pub struct Argument<'a> {
 
 impl<'a> Argument<'a> {
     /// As `pflag` reads it: a name follows two dashes. `None` if the word is no such flag.
-    pub fn with_two_dashes(word: &'a str) -> Option<Self> {
+    pub(crate) fn with_two_dashes(word: &'a str) -> Option<Self> {
         word.strip_prefix("--").filter(|text| !text.is_empty()).map(Self::split)
     }
 

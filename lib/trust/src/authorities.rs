@@ -28,7 +28,7 @@ pub struct Shown<'a> {
 
 impl Shown<'_> {
     /// Logs that this certificate is refused.
-    pub fn log_refusal(&self, reason: &Error) {
+    pub(crate) fn log_refusal(&self, reason: &Error) {
         let parsed = Certificate::parse(self.certificate).ok();
         let subject = parsed.as_ref().map(|parsed| tracing::field::display(&parsed.subject));
         let issuer = parsed.as_ref().map(|parsed| tracing::field::display(&parsed.issuer));

@@ -73,7 +73,7 @@ impl Folder {
         self.path.join(format!("{number:016x}.log"))
     }
 
-    pub fn newest_path(&self) -> PathBuf {
+    pub(crate) fn newest_path(&self) -> PathBuf {
         self.path.join(NEWEST)
     }
 

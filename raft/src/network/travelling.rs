@@ -46,7 +46,7 @@ impl Drop for Journey {
 impl Journey {
     /// Ends when `member` has, within an election timeout, all that was in the log when it began; or has taken nothing in
     /// for `silence_max`; or is not led by this one any more.
-    pub async fn end_in_step(
+    pub(crate) async fn end_in_step(
         self,
         mut metrics: Metrics,
         member: u64,

@@ -1,44 +1,44 @@
 //! Frames of HTTP/2 (RFC 9113). Each begins with a head (section 4.1): length, kind, flags, stream.
 
-pub const DATA: u8 = 0;
+pub(crate) const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
+pub(crate) const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
+pub(crate) const PUSH_PROMISE: u8 = 5;
 pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
-pub const END_STREAM: u8 = 1;
-pub const ACK: u8 = 1;
-pub const END_HEADERS: u8 = 4;
-pub const PADDED: u8 = 8;
-pub const PRIORITIZED: u8 = 0x20;
+pub(crate) const END_STREAM: u8 = 1;
+pub(crate) const ACK: u8 = 1;
+pub(crate) const END_HEADERS: u8 = 4;
+pub(crate) const PADDED: u8 = 8;
+pub(crate) const PRIORITIZED: u8 = 0x20;
 
-pub const HEAD_BYTES: usize = 9;
+pub(crate) const HEAD_BYTES: usize = 9;
 
 // Section 6.5.2.
-pub const SETTING_HEADER_TABLE_SIZE: u16 = 1;
-pub const SETTING_ENABLE_PUSH: u16 = 2;
-pub const SETTING_MAX_CONCURRENT_STREAMS: u16 = 3;
-pub const SETTING_INITIAL_WINDOW_SIZE: u16 = 4;
-pub const SETTING_MAX_FRAME_SIZE: u16 = 5;
-pub const SETTING_MAX_HEADER_LIST_SIZE: u16 = 6;
-pub const DEFAULT_WINDOW: i64 = 65_535;
-pub const DEFAULT_FRAME_BYTES: usize = 16_384;
+pub(crate) const SETTING_HEADER_TABLE_SIZE: u16 = 1;
+pub(crate) const SETTING_ENABLE_PUSH: u16 = 2;
+pub(crate) const SETTING_MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const SETTING_INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const SETTING_MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const SETTING_MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const DEFAULT_WINDOW: i64 = 65_535;
+pub(crate) const DEFAULT_FRAME_BYTES: usize = 16_384;
 
 // Section 7.
-pub const NO_ERROR: u32 = 0;
-pub const PROTOCOL_ERROR: u32 = 1;
-pub const INTERNAL_ERROR: u32 = 2;
-pub const FLOW_CONTROL_ERROR: u32 = 3;
-pub const STREAM_CLOSED: u32 = 5;
-pub const FRAME_SIZE_ERROR: u32 = 6;
-pub const REFUSED_STREAM: u32 = 7;
-pub const CANCEL: u32 = 8;
-pub const COMPRESSION_ERROR: u32 = 9;
+pub(crate) const NO_ERROR: u32 = 0;
+pub(crate) const PROTOCOL_ERROR: u32 = 1;
+pub(crate) const INTERNAL_ERROR: u32 = 2;
+pub(crate) const FLOW_CONTROL_ERROR: u32 = 3;
+pub(crate) const STREAM_CLOSED: u32 = 5;
+pub(crate) const FRAME_SIZE_ERROR: u32 = 6;
+pub(crate) const REFUSED_STREAM: u32 = 7;
+pub(crate) const CANCEL: u32 = 8;
+pub(crate) const COMPRESSION_ERROR: u32 = 9;
 pub const ENHANCE_YOUR_CALM: u32 = 11;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

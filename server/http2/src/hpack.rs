@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::huffman;
 
 /// The table size both sides begin with (RFC 9113, section 6.5.2).
-pub const TABLE_BYTES: usize = 4096;
+pub(crate) const TABLE_BYTES: usize = 4096;
 /// What an entry counts for, besides its name and value (section 4.1).
 const ENTRY_BYTES: usize = 32;
 
@@ -113,7 +113,7 @@ fn put_number(out: &mut Vec<u8>, flags: u8, prefix_bits: u32, number: usize) {
 }
 
 /// Appends a field that the peer does not keep (section 6.2.2).
-pub fn put_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(crate) fn put_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     match STATIC.iter().position(|entry| entry.0.as_bytes() == name) {
         Some(index) => put_number(out, 0, 4, index + 1),
         None => {
@@ -127,7 +127,7 @@ pub fn put_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 /// Appends a field that the peer keeps as its newest (section 6.2.1).
-pub fn put_kept_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(crate) fn put_kept_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     out.push(LITERAL_KEPT);
     put_number(out, 0, 7, name.len());
     out.extend_from_slice(name);
@@ -136,17 +136,17 @@ pub fn put_kept_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 /// Appends a field of the table: the static one's from 1 on, then what was kept, newest first (section 6.1).
-pub fn put_indexed(out: &mut Vec<u8>, index: usize) {
+pub(crate) fn put_indexed(out: &mut Vec<u8>, index: usize) {
     put_number(out, INDEXED, 7, index);
 }
 
 /// Appends that the table is to hold no more than `bytes` (section 6.3).
-pub fn put_table_size(out: &mut Vec<u8>, bytes: usize) {
+pub(crate) fn put_table_size(out: &mut Vec<u8>, bytes: usize) {
     put_number(out, TABLE_SIZE, 5, bytes);
 }
 
 /// The index of the newest field that was kept.
-pub const NEWEST: usize = STATIC.len() + 1;
+pub(crate) const NEWEST: usize = STATIC.len() + 1;
 
 fn put_string(out: &mut Vec<u8>, text: &str) {
     put_number(out, 0, 7, text.len());

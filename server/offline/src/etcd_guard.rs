@@ -12,9 +12,9 @@
 use std::{ffi::OsStr, fs, io, path::Path};
 
 /// In `member/`.
-pub const SNAP: &str = "snap";
+pub(crate) const SNAP: &str = "snap";
 /// Hidden, so that it stays when etcd's `*.wal` files are deleted after a take-over.
-pub const WAL: &str = ".pintle.wal";
+pub(crate) const WAL: &str = ".pintle.wal";
 
 const TEXT: &str = "This directory is Pintle's. This file keeps etcd from starting here and deleting Pintle's log.\n";
 

@@ -99,13 +99,13 @@ impl Auth {
     }
 
     /// For what only root may do.
-    pub async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
+    pub(crate) async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
         let info = self.info(caller).await?;
         Ok(self.state().check_admin(info.as_ref())?)
     }
 
     /// For what every user may do, and nobody else.
-    pub async fn require_user(&self, caller: &Caller) -> Result<(), Status> {
+    pub(crate) async fn require_user(&self, caller: &Caller) -> Result<(), Status> {
         if self.is_enabled() && self.info(caller).await?.is_none() {
             return Err(EtcdError::UserEmpty.into());
         }
@@ -113,7 +113,7 @@ impl Auth {
     }
 
     /// Whether the caller may read a range. Returns the auth revision that was looked at.
-    pub async fn require_range(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<u64, EtcdError> {
+    pub(crate) async fn require_range(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<u64, EtcdError> {
         let info = self.info(caller).await?;
         let state = self.state();
         state.check_keys(info.as_ref(), key, range_end, Right::Read)?;
@@ -122,7 +122,7 @@ impl Auth {
 
     /// Whether the caller may do to a lease what takes `right` on each of its keys. Returns the auth revision that was
     /// looked at.
-    pub async fn require_lease(&self, caller: &Caller, id: LeaseId, right: Right) -> Result<u64, Status> {
+    pub(crate) async fn require_lease(&self, caller: &Caller, id: LeaseId, right: Right) -> Result<u64, Status> {
         let state = self.state();
         if !state.is_enabled() {
             return Ok(state.revision());
@@ -133,7 +133,7 @@ impl Auth {
     }
 
     /// Whether the caller may know of these leases: who may read all of their keys may.
-    pub async fn require_leases(&self, caller: &Caller, ids: &[LeaseId]) -> Result<(), Status> {
+    pub(crate) async fn require_leases(&self, caller: &Caller, ids: &[LeaseId]) -> Result<(), Status> {
         let mut revision = self.state().revision();
         for &id in ids {
             self.require_unchanged(revision)?;
@@ -143,7 +143,7 @@ impl Auth {
     }
 
     /// Whether nothing about users and roles has changed since `revision` was looked at.
-    pub fn require_unchanged(&self, revision: u64) -> Result<(), EtcdError> {
+    pub(crate) fn require_unchanged(&self, revision: u64) -> Result<(), EtcdError> {
         let state = self.state();
         let is_same = !state.is_enabled() || state.revision() == revision;
         is_same.then_some(()).ok_or(EtcdError::AuthOldRevision)

@@ -46,7 +46,7 @@ impl SimpleTokens {
     }
 
     /// None when it cannot be a simple token.
-    pub fn assigned_at(token: &str) -> Option<u64> {
+    pub(crate) fn assigned_at(token: &str) -> Option<u64> {
         let (_, index) = token.split_once('.')?;
         index.parse().ok()
     }

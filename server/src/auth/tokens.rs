@@ -56,7 +56,7 @@ impl Tokens {
     }
 
     /// The entry that assigned a token, where a token names it.
-    pub fn assigned_at(&self, token: &str) -> Option<u64> {
+    pub(crate) fn assigned_at(&self, token: &str) -> Option<u64> {
         match self {
             Tokens::Simple(_) => SimpleTokens::assigned_at(token),
             Tokens::Jwt(_) | Tokens::None => None,

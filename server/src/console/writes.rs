@@ -60,7 +60,7 @@ impl Writes {
     }
 
     /// Writes per second to each folder that begins with `prefix`.
-    pub fn rates(&self, prefix: &[u8]) -> Vec<(Bytes, f64)> {
+    pub(crate) fn rates(&self, prefix: &[u8]) -> Vec<(Bytes, f64)> {
         let now = self.second();
         let folders = self.folders.lock();
         let below = folders.iter().filter(|(name, _)| name.starts_with(prefix));

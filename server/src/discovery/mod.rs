@@ -54,7 +54,7 @@ pub enum DiscoveryError {
 }
 
 /// The same with all members of the cluster in it, for the one called `name`.
-pub async fn complete(cluster: &InitialCluster, name: &str) -> Result<InitialCluster, DiscoveryError> {
+pub(crate) async fn complete(cluster: &InitialCluster, name: &str) -> Result<InitialCluster, DiscoveryError> {
     let own = cluster.members.get(name).map_or(&[][..], Vec::as_slice);
     let found = match &cluster.source {
         Source::Flags => return Ok(cluster.clone()),

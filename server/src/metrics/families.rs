@@ -29,12 +29,18 @@ impl Families<'_> {
     }
 
     /// With bounds from `first`, each twice the one before.
-    pub fn histogram(&self, name: &str, help: &str, first: f64, bounds: usize) -> Result<Histogram, Error> {
+    pub(crate) fn histogram(&self, name: &str, help: &str, first: f64, bounds: usize) -> Result<Histogram, Error> {
         let bounds = prometheus::exponential_buckets(first, 2.0, bounds)?;
         self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds))?)
     }
 
-    pub fn histograms(&self, name: &str, help: &str, labels: &[&str], bounds: Vec<f64>) -> Result<HistogramVec, Error> {
+    pub(crate) fn histograms(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+        bounds: Vec<f64>,
+    ) -> Result<HistogramVec, Error> {
         self.register(HistogramVec::new(HistogramOpts::new(name, help).buckets(bounds), labels)?)
     }
 }

@@ -252,7 +252,7 @@ impl Metrics {
         Timed { times: &self.requests, kind, began: Instant::now(), is_done: false }
     }
 
-    pub fn read_index_took(&self, time: Duration, is_done: bool) {
+    pub(crate) fn read_index_took(&self, time: Duration, is_done: bool) {
         if !is_done {
             self.read_indexes_failed.inc();
         }
@@ -328,7 +328,7 @@ impl Metrics {
     }
 
     #[cfg(test)]
-    pub fn for_tests() -> Arc<Metrics> {
+    pub(crate) fn for_tests() -> Arc<Metrics> {
         let settings = Settings { quota_bytes: 5, is_extensive: true, slow_apply: Duration::from_millis(100) };
         Metrics::new(MemberId(7), settings, &Gates::default()).unwrap()
     }

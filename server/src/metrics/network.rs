@@ -46,7 +46,7 @@ pub struct NetworkMetrics {
 }
 
 impl NetworkMetrics {
-    pub fn log_syncs(&self) -> &Histogram {
+    pub(crate) fn log_syncs(&self) -> &Histogram {
         &self.log_syncs
     }
 

@@ -50,7 +50,7 @@ pub struct Method {
 }
 
 impl Method {
-    pub fn handled(&self, code: Code) -> &IntCounter {
+    pub(crate) fn handled(&self, code: Code) -> &IntCounter {
         &self.handled[code as usize]
     }
 }
@@ -128,7 +128,7 @@ impl RpcMetrics {
     }
 
     /// Counts a stream of `api` (`watch`, `lease-keepalive`) from which no request could be received.
-    pub fn receive_failed(&self, api: &str, status: &Status) {
+    pub(crate) fn receive_failed(&self, api: &str, status: &Status) {
         if status.code() != Code::Cancelled {
             self.stream_failures.with_label_values(&["receive", api]).inc();
         }

@@ -200,7 +200,7 @@ impl StoreMetrics {
         false
     }
 
-    pub fn lease_changed(&self, change: &LeaseChange) {
+    pub(crate) fn lease_changed(&self, change: &LeaseChange) {
         match change {
             LeaseChange::Granted { ttl, .. } => {
                 self.leases_granted.inc();

@@ -52,7 +52,7 @@ impl Acceptor {
     }
 
     /// One that also holds certificates against the addresses they come from.
-    pub fn checking_san(self) -> Acceptor {
+    pub(crate) fn checking_san(self) -> Acceptor {
         Acceptor { check_san: true, ..self }
     }
 

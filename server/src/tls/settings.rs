@@ -229,7 +229,7 @@ impl Settings {
     }
 
     /// Whether others must show a certificate.
-    pub fn asks_for_certificate(&self) -> bool {
+    pub(crate) fn asks_for_certificate(&self) -> bool {
         self.auto.is_none() && (self.client_cert_auth || self.trusted_ca_file.is_some())
     }
 }

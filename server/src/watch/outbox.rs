@@ -179,7 +179,7 @@ impl Outbox {
     }
 
     /// Progress that nobody waits for: left out when there is no room.
-    pub fn offer_progress(&self, id: i64, revision: i64) {
+    pub(crate) fn offer_progress(&self, id: i64, revision: i64) {
         drop(self.state.lock().offer(Item::Progress { id, revision }));
         self.filled.notify_one();
     }

@@ -51,7 +51,7 @@ impl SharedEvent {
     }
 
     /// The same with the version it superseded, as long as that is not compacted.
-    pub fn encoded_with_previous(&self, history: &dyn History) -> Result<Bytes, StorageError> {
+    pub(crate) fn encoded_with_previous(&self, history: &dyn History) -> Result<Bytes, StorageError> {
         let is_compacted = self.event.revision.main <= history.compacted();
         if is_compacted && planted!(WrongPrevKv) {
             return Ok(encode(&self.event, Some(self.event.kv.clone())));

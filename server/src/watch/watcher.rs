@@ -97,7 +97,7 @@ impl Watcher {
         self.state.synced.load(SeqCst)
     }
 
-    pub fn set_synced(&self, synced: bool) {
+    pub(crate) fn set_synced(&self, synced: bool) {
         self.state.synced.store(synced, SeqCst);
     }
 
@@ -109,12 +109,12 @@ impl Watcher {
         self.state.canceled.store(true, SeqCst);
     }
 
-    pub fn sent_events(&self) {
+    pub(crate) fn sent_events(&self) {
         self.active.store(true, SeqCst);
     }
 
     /// Whether it was sent events since the last call.
-    pub fn take_active(&self) -> bool {
+    pub(crate) fn take_active(&self) -> bool {
         self.active.swap(false, SeqCst)
     }
 }

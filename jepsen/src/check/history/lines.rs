@@ -8,7 +8,7 @@ use super::{Entry, History};
 
 impl Entry {
     /// Without the line's end.
-    pub fn to_line(&self) -> String {
+    pub(crate) fn to_line(&self) -> String {
         serde_json::to_string(self).expect("an entry has nothing that JSON cannot hold")
     }
 }

@@ -46,7 +46,7 @@ pub enum Found {
 
 /// Looks for an order in at most so many configurations, each of which takes some 32 bytes. The model is afterwards as
 /// it was before.
-pub fn search<M: Model>(model: &mut M, calls: &[Call], configurations_max: usize) -> Found {
+pub(crate) fn search<M: Model>(model: &mut M, calls: &[Call], configurations_max: usize) -> Found {
     let mut search = Search::new(calls);
     let mut seen: HashSet<u128> = HashSet::new();
     let mut steps: Vec<Step<M::Undo>> = Vec::new();

@@ -30,7 +30,7 @@ pub struct Undo {
 
 impl Undo {
     /// Goes back further: to this revision.
-    pub fn back_to(&mut self, revision: i64) {
+    pub(crate) fn back_to(&mut self, revision: i64) {
         self.revision = revision;
     }
 
@@ -69,12 +69,12 @@ impl Store {
     }
 
     /// Lets other keys' writes pass, which this store knows nothing of.
-    pub fn skip_to(&mut self, revision: i64) {
+    pub(crate) fn skip_to(&mut self, revision: i64) {
         assert!(revision >= self.revision, "revisions go up");
         self.revision = revision;
     }
 
-    pub fn undo(&mut self, undo: Undo) {
+    pub(crate) fn undo(&mut self, undo: Undo) {
         self.forget(&undo.written);
         self.revision = undo.revision;
         self.compacted = undo.compacted;

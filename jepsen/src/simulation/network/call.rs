@@ -196,7 +196,7 @@ impl Call {
     }
 
     /// Whether who would send in this direction, and who would receive, are there.
-    pub fn is_alive(&self, direction: Direction) -> (bool, bool) {
+    pub(crate) fn is_alive(&self, direction: Direction) -> (bool, bool) {
         let caller = !self.caller_died.load(Ordering::Relaxed);
         let target = !self.target_died.load(Ordering::Relaxed);
         match direction {
@@ -210,7 +210,7 @@ impl Call {
     }
 
     /// A packet has arrived. Gives the head and the body of a request that begins with it.
-    pub fn accept(&self, direction: Direction, packet: Packet) -> Option<Box<http::request::Parts>> {
+    pub(crate) fn accept(&self, direction: Direction, packet: Packet) -> Option<Box<http::request::Parts>> {
         let mut state = self.state.lock();
         if direction == Direction::Answer && *state.answered.get_or_insert(packet.attempt) != packet.attempt {
             state.answer.read(packet.bytes());
@@ -250,12 +250,12 @@ impl Call {
     }
 
     /// Whether the caller can send a cancellation that matters.
-    pub fn is_cancellable(&self) -> bool {
+    pub(crate) fn is_cancellable(&self) -> bool {
         !self.is_over() && !self.caller_died.load(Ordering::Relaxed) && !self.state.lock().answer.is_sent
     }
 
     /// The caller has let go.
-    pub fn drop_caller(&self) {
+    pub(crate) fn drop_caller(&self) {
         let mut state = self.state.lock();
         let flow = &mut state.answer;
         flow.has_reader = false;
@@ -274,7 +274,7 @@ impl Call {
     }
 
     /// Ready when there is room to send; or with false when sending is of no use any more.
-    pub fn poll_window(&self, direction: Direction, context: &mut Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll_window(&self, direction: Direction, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.state.lock();
         let is_left = direction == Direction::Request && (!state.answer.has_reader || state.answer.end.is_some());
         let flow = state.flow(direction);
@@ -285,7 +285,7 @@ impl Call {
         if flow.unread_bytes < WINDOW_BYTES { Poll::Ready(true) } else { Poll::Pending }
     }
 
-    pub fn note_sent(&self, direction: Direction, packet: &Packet) {
+    pub(crate) fn note_sent(&self, direction: Direction, packet: &Packet) {
         let mut state = self.state.lock();
         let flow = state.flow(direction);
         flow.unread_bytes += packet.bytes();
@@ -298,7 +298,7 @@ impl Call {
     }
 
     /// The head of the answer.
-    pub fn poll_answer(&self, context: &mut Context<'_>) -> Poll<Result<http::response::Parts, Status>> {
+    pub(crate) fn poll_answer(&self, context: &mut Context<'_>) -> Poll<Result<http::response::Parts, Status>> {
         let flow = &mut self.state.lock().answer;
         if let Some(Head::Answer(parts)) = flow.head.take() {
             return Poll::Ready(Ok(*parts));
@@ -337,7 +337,7 @@ impl Call {
     }
 
     /// Resolves when nobody waits for the answer any more.
-    pub fn poll_over(&self, attempt: usize, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_over(&self, attempt: usize, context: &mut Context<'_>) -> Poll<()> {
         if self.is_over() {
             return Poll::Ready(());
         }

@@ -29,12 +29,12 @@ impl Default for Link {
 
 impl Link {
     /// As the default, and some messages are lost, and some arrive twice.
-    pub fn unreliable(loss: f64, duplication: f64) -> Link {
+    pub(crate) fn unreliable(loss: f64, duplication: f64) -> Link {
         Link { loss, duplication, ..Link::default() }
     }
 
     /// A link that is full of something else.
-    pub fn clogged() -> Link {
+    pub(crate) fn clogged() -> Link {
         Link { delay: ms(100.0)..=ms(2_000.0), bytes_per_second: Some(64 << 10), ..Link::default() }
     }
 }
@@ -64,7 +64,7 @@ impl LinkState {
     }
 
     /// When `bytes` sent now arrive, and whether they overtake others.
-    pub fn arrival(&mut self, now: Instant, bytes: usize, rng: &mut StdRng) -> (Instant, bool) {
+    pub(crate) fn arrival(&mut self, now: Instant, bytes: usize, rng: &mut StdRng) -> (Instant, bool) {
         let mut left = now;
         if let Some(rate) = self.link.bytes_per_second {
             let takes = Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / rate.max(1));

@@ -247,7 +247,7 @@ impl State {
     }
 
     /// A break that `by` causes, as soon as the other end can hear of it.
-    pub fn push_break(&mut self, call: Arc<Call>, by: u64, status: Status) {
+    pub(crate) fn push_break(&mut self, call: Arc<Call>, by: u64, status: Status) {
         let to = if by == call.from { call.to } else { call.from };
         let State { rng, links, default_link, .. } = self;
         let link = links.entry((by, to)).or_insert_with(|| LinkState::new(default_link.clone()));
@@ -318,7 +318,7 @@ impl Wire {
     }
 
     /// Breaks open calls that `which` picks.
-    pub fn break_calls(&self, status: &Status, which: impl Fn(&State, &Call) -> bool) {
+    pub(crate) fn break_calls(&self, status: &Status, which: impl Fn(&State, &Call) -> bool) {
         let calls = {
             let state = self.state.lock();
             let mut calls = state.calls();
@@ -436,7 +436,7 @@ impl Wire {
     }
 
     /// Takes the events when their time has come.
-    pub async fn drive(self: Arc<Self>) {
+    pub(crate) async fn drive(self: Arc<Self>) {
         let mut sleep = pin!(sleep_until(self.began));
         poll_fn(|context| {
             while let Some(event) = self.next_event(sleep.as_mut(), context) {

@@ -99,7 +99,7 @@ impl Host {
     }
 
     /// Drops all packets from and to this machine, also those of the test. Its interface stays up.
-    pub fn unplug(&self) {
+    pub(crate) fn unplug(&self) {
         shell(&format!("ip link set {} nomaster", self.name));
     }
 

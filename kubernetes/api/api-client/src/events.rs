@@ -85,7 +85,7 @@ impl EventRecorder {
     }
 
     /// Records an event about a field path of the object, such as `spec.containers{web}`.
-    pub fn event_at(&self, object: &Object, part: &str, kind: Kind, reason: &str, message: impl Into<String>) {
+    pub(crate) fn event_at(&self, object: &Object, part: &str, kind: Kind, reason: &str, message: impl Into<String>) {
         let about = ObjectReference {
             api_version: object.text("/apiVersion").into(),
             kind: object.text("/kind").into(),

@@ -85,7 +85,7 @@ impl Budget {
         Budget { cost: Meter::new(u64::MAX, u64::MAX), work: Meter::new(u64::MAX, u64::MAX), ..Budget::default() }
     }
 
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.cost.total.get() == 0 || self.work.total.get() == 0
     }
 

@@ -28,7 +28,7 @@ impl Failure {
         Failure::Error(shortened(text.into()))
     }
 
-    pub fn no_overload() -> Failure {
+    pub(crate) fn no_overload() -> Failure {
         Failure::new("no such overload")
     }
 }

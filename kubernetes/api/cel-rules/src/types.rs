@@ -128,7 +128,7 @@ impl Type {
         }
     }
 
-    pub fn has_dyn(&self) -> bool {
+    pub(crate) fn has_dyn(&self) -> bool {
         match self {
             Type::Dyn | Type::Free(_) => true,
             Type::Named(_, parts) => parts.iter().any(Type::has_dyn),

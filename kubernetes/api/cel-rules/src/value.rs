@@ -138,7 +138,7 @@ impl<'a> Val<'a> {
         if let Val::Text(text) = self { Some(text) } else { None }
     }
 
-    pub fn as_int(&self) -> Option<i64> {
+    pub(crate) fn as_int(&self) -> Option<i64> {
         if let Val::Int(int) = self { Some(*int) } else { None }
     }
 

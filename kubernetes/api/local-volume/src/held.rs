@@ -130,7 +130,7 @@ impl From<Located> for Held {
 
 impl Data {
     /// To the minute, so that a text with it does not change at each write.
-    pub fn last_write_text(&self) -> Option<String> {
+    pub(crate) fn last_write_text(&self) -> Option<String> {
         self.last_write.map(|time| format_time(time - time % 60))
     }
 

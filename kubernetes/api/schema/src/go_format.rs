@@ -4,7 +4,7 @@ pub use go_strconv::quote;
 use serde_json::Value;
 
 /// Formats a value like Go's `%v`: `map[a:1 b:[x y]]`.
-pub fn go_text(value: &Value) -> String {
+pub(crate) fn go_text(value: &Value) -> String {
     let joined = |parts: Vec<String>| parts.join(" ");
     match value {
         Value::Null => "<nil>".to_owned(),

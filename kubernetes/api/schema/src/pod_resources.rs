@@ -120,7 +120,7 @@ enum Stage {
 ///
 /// During a resize the containers are summed for each stage, and the largest sum counts. A resize that moves resources
 /// from one container to another therefore needs no more room.
-pub fn aggregate_containers<'a>(
+pub(crate) fn aggregate_containers<'a>(
     pod: &'a impl PodResources,
     side: Side,
     options: &PodResourcesOptions<'a>,

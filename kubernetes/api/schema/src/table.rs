@@ -20,7 +20,8 @@ use crate::time::{self, Time};
 use crate::types::{Text, Type};
 use cell::Cell;
 
-pub use jsonpath::{JsonPath, JsonPathError};
+pub(crate) use jsonpath::JsonPath;
+pub use jsonpath::JsonPathError;
 
 /// The columns of a kind and the rules that compute their cells.
 #[derive(Debug)]

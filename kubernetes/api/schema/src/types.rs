@@ -223,7 +223,7 @@ impl Type {
     }
 
     /// Returns the members of the protobuf message, sorted by field number.
-    pub fn by_number(&self) -> &[(u32, Member)] {
+    pub(crate) fn by_number(&self) -> &[(u32, Member)] {
         &self.by_number
     }
 

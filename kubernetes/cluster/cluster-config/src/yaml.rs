@@ -173,7 +173,7 @@ impl Node {
         }
     }
 
-    pub fn boolean(&self, name: &str) -> anyhow::Result<bool> {
+    pub(crate) fn boolean(&self, name: &str) -> anyhow::Result<bool> {
         match self.text(name)?.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(true),
             "false" | "no" | "off" | "0" => Ok(false),

@@ -89,12 +89,12 @@ impl Setup {
         format!("https://{}", SocketAddr::new(self.node.virtual_ip.unwrap_or(self.node.address), self.port))
     }
 
-    pub fn write_admin_conf(&self) -> anyhow::Result<()> {
+    pub(crate) fn write_admin_conf(&self) -> anyhow::Result<()> {
         let current = self.credentials.borrow().clone();
         Ok(kubeconfig::ensure_admin(&self.data_dir.admin_conf(), &self.server(), &current.keys.authority)?)
     }
 
-    pub async fn publish_cluster_info(&self) -> anyhow::Result<()> {
+    pub(crate) async fn publish_cluster_info(&self) -> anyhow::Result<()> {
         let current = self.credentials.borrow().clone();
         // In a ConfigMap without these keys, nodes would find all parts enabled, and new nodes no encryption.
         let disabled = self.node.built_ins.disabled().filter(|disabled| *disabled != Disabled::default());

@@ -59,13 +59,13 @@ impl Configuration {
     }
 
     /// Adds a key that only decrypts so far.
-    pub fn add_key(&mut self) {
+    pub(crate) fn add_key(&mut self) {
         let name = format!("rudder-{}-{:08x}", OffsetDateTime::now_utc().date(), rand::random::<u32>());
         self.keys.push(Key { name, secret: BASE64_STANDARD.encode(rand::random::<[u8; 32]>()) });
     }
 
     /// Encrypts with the key that was added last.
-    pub fn use_added_key(&mut self) {
+    pub(crate) fn use_added_key(&mut self) {
         self.keys.rotate_right(1);
         self.encrypts = true;
     }

@@ -125,7 +125,7 @@ impl BuiltIns {
     }
 
     /// Waits for something that the part does, unless the part is or becomes disabled.
-    pub fn unless_disabled(
+    pub(crate) fn unless_disabled(
         &self,
         part: BuiltIn,
         done: impl Future<Output = ()> + Send + 'static,

@@ -77,7 +77,7 @@ impl ReloadableFile {
 
     /// Calls `observer` after each reload, with `success` or `failure`.
     #[must_use]
-    pub fn observed_by(self, observer: impl Fn(&'static str) + Send + Sync + 'static) -> ReloadableFile {
+    pub(crate) fn observed_by(self, observer: impl Fn(&'static str) + Send + Sync + 'static) -> ReloadableFile {
         ReloadableFile { observer: Box::new(observer), ..self }
     }
 

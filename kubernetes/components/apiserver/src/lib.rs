@@ -34,7 +34,7 @@ mod api;
 pub mod audit;
 pub mod authentication;
 pub mod authorization;
-pub mod bootstrap;
+mod bootstrap;
 mod budget;
 mod catalog;
 mod config;
@@ -54,7 +54,8 @@ mod transport;
 
 pub use self::http::virtual_host::{VirtualHost, VirtualHostSlot};
 pub use admission::Admission;
-pub use api::{Attributes, Cause, PeerAddress, PeerCertificates, RequestInfo, Status, User, VERSION, Verb, qualified};
+pub use api::{Attributes, Cause, PeerCertificates, RequestInfo, Status, User, VERSION, Verb};
+use api::{PeerAddress, qualified};
 pub use authentication::Authenticator;
 pub use authorization::{Action, Authorizer};
 pub use config::{

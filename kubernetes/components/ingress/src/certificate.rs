@@ -42,11 +42,11 @@ impl Checked {
         self.validity.contains(&now())
     }
 
-    pub fn is_valid_for(&self, host: &str) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         self.is_current() && self.covers(host)
     }
 
-    pub fn is_running_out(&self) -> bool {
+    pub(crate) fn is_running_out(&self) -> bool {
         now() >= self.runs_out_at()
     }
 
@@ -56,7 +56,7 @@ impl Checked {
     }
 
     /// The first time after `time` at which the certificate becomes valid, begins to run out or expires.
-    pub fn next_change(&self, time: i64) -> Option<i64> {
+    pub(crate) fn next_change(&self, time: i64) -> Option<i64> {
         [self.validity.start, self.runs_out_at(), self.validity.end].into_iter().find(|change| *change > time)
     }
 }

@@ -98,7 +98,7 @@ pub fn max_size(text: &str) -> usize {
 pub struct Allowance(Duration);
 
 impl Allowance {
-    pub fn spend<T>(&mut self, matching: impl FnOnce() -> Result<T, TooCostly>) -> Result<T, TooCostly> {
+    pub(crate) fn spend<T>(&mut self, matching: impl FnOnce() -> Result<T, TooCostly>) -> Result<T, TooCostly> {
         if self.0 > ALLOWANCE {
             return Err(TooCostly);
         }
@@ -155,11 +155,11 @@ impl Pattern {
         Ok(Self(engine))
     }
 
-    pub fn backtracks(&self) -> bool {
+    pub(crate) fn backtracks(&self) -> bool {
         matches!(*self.0, Engine::Backtracking(_))
     }
 
-    pub fn is_match(&self, subject: &[u8]) -> Result<bool, TooCostly> {
+    pub(crate) fn is_match(&self, subject: &[u8]) -> Result<bool, TooCostly> {
         match &*self.0 {
             Engine::Linear(regex) => Ok(regex.is_match(subject)),
             Engine::Backtracking(_) if subject.len() > MAX_BACKTRACKING_SUBJECT => Err(TooCostly),

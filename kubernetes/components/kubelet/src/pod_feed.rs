@@ -40,7 +40,7 @@ impl Default for PodFeed {
 
 impl PodFeed {
     /// Adds a pod as its source has it. It is not ready until its worker has seen that for itself.
-    pub fn add_unverified(&self, pod: &Pod) {
+    pub(crate) fn add_unverified(&self, pod: &Pod) {
         let mut pod = pod.clone();
         if pod.status.phase.as_str().is_empty() {
             pod.status.phase = PodPhase::Pending;
@@ -73,7 +73,7 @@ impl PodFeed {
     }
 
     /// Records that the pods of all sources have been added.
-    pub fn set_complete(&self) {
+    pub(crate) fn set_complete(&self) {
         self.0.lock().is_complete = true;
     }
 

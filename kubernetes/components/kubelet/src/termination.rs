@@ -15,13 +15,13 @@ pub struct Termination {
 
 impl Termination {
     /// Whether this request changes anything for a pod that has the `earlier` one.
-    pub fn hastens(&self, earlier: Option<&Self>) -> bool {
+    pub(crate) fn hastens(&self, earlier: Option<&Self>) -> bool {
         let seconds = |termination: &Self| termination.grace_period.unwrap_or(i64::MAX);
         earlier.is_none_or(|earlier| seconds(self) < seconds(earlier))
     }
 
     /// The first reason stays, and the grace period can only shrink. Returns whether `current` has changed.
-    pub fn merge_into(&self, current: &mut Option<Self>) -> bool {
+    pub(crate) fn merge_into(&self, current: &mut Option<Self>) -> bool {
         let hastens = self.hastens(current.as_ref());
         if hastens {
             current.get_or_insert_with(|| self.clone()).grace_period = self.grace_period;

@@ -19,7 +19,7 @@ impl Time {
     }
 
     /// An absent timestamp becomes `Time(0)`.
-    pub fn from_api(time: Option<api_types::Time>) -> Self {
+    pub(crate) fn from_api(time: Option<api_types::Time>) -> Self {
         Self(time.and_then(|time| i64::try_from(time.datetime().unix_timestamp_nanos()).ok()).unwrap_or(0))
     }
 
@@ -28,7 +28,7 @@ impl Time {
         self.datetime().into()
     }
 
-    pub fn api_micro(self) -> api_types::MicroTime {
+    pub(crate) fn api_micro(self) -> api_types::MicroTime {
         self.datetime().into()
     }
 
@@ -48,12 +48,12 @@ impl Time {
     }
 
     /// Whether the clock has been set back since it showed this time.
-    pub fn is_ahead_of_clock(self) -> bool {
+    pub(crate) fn is_ahead_of_clock(self) -> bool {
         self.since(Self::now()) > SET_BACK_MIN
     }
 
     /// Returns once [`Self::is_ahead_of_clock`] holds.
-    pub async fn ahead_of_clock(self) {
+    pub(crate) async fn ahead_of_clock(self) {
         while !self.is_ahead_of_clock() {
             // Poll, because the runtime has no event for a clock that is set.
             tokio::time::sleep(CLOCK_POLL_INTERVAL).await;

@@ -124,7 +124,7 @@ impl Extender {
     }
 
     /// Whether the extender is called for this pod (upstream's `IsInterested`).
-    pub fn is_interested_in(&self, pod: &Pod) -> bool {
+    pub(crate) fn is_interested_in(&self, pod: &Pod) -> bool {
         let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
         let mut lists = containers.flat_map(|container| [&container.resources.requests, &container.resources.limits]);
         self.managed_resources.is_empty()
@@ -132,12 +132,16 @@ impl Extender {
     }
 
     /// Whether the extender binds pods in place of the scheduler.
-    pub fn binds(&self) -> bool {
+    pub(crate) fn binds(&self) -> bool {
         !self.bind_verb.is_empty()
     }
 
     /// Keeps only the nodes that the extender accepts. Returns its reason for each rejected node.
-    pub async fn filter_nodes(&self, pod: &Pod, nodes: &mut Vec<Arc<Node>>) -> Result<Vec<String>, ExtenderError> {
+    pub(crate) async fn filter_nodes(
+        &self,
+        pod: &Pod,
+        nodes: &mut Vec<Arc<Node>>,
+    ) -> Result<Vec<String>, ExtenderError> {
         if self.filter_verb.is_empty() {
             return Ok(Vec::new());
         }
@@ -155,7 +159,7 @@ impl Extender {
     }
 
     /// Returns node names with weighted scores. As upstream, a failed call adds no scores.
-    pub async fn score_nodes(&self, pod: &Pod, nodes: &[Arc<Node>]) -> Vec<(String, i64)> {
+    pub(crate) async fn score_nodes(&self, pod: &Pod, nodes: &[Arc<Node>]) -> Vec<(String, i64)> {
         if self.prioritize_verb.is_empty() {
             return Vec::new();
         }
@@ -165,7 +169,7 @@ impl Extender {
         response.items("").iter().map(score).collect()
     }
 
-    pub async fn bind_pod(&self, pod: &Pod, node_name: &str) -> Result<(), ExtenderError> {
+    pub(crate) async fn bind_pod(&self, pod: &Pod, node_name: &str) -> Result<(), ExtenderError> {
         let arguments =
             json!({"PodName": pod.name(), "PodNamespace": pod.namespace(), "PodUID": pod.uid(), "Node": node_name});
         self.send(&self.bind_verb, &arguments).await.map(drop)

@@ -49,7 +49,8 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 pub use config::{ConfigError, FLAG_DECLARATIONS, FLAGS, InvalidConfig, Options};
-pub use extender::{Extender, ExtenderConfigError, ExtenderError};
+use extender::ExtenderError;
+pub use extender::{Extender, ExtenderConfigError};
 pub use framework::{FitError, Profile};
 pub use what_if::WhatIf;
 

@@ -89,13 +89,13 @@ impl Replacement {
         Ok(Self { succession, places, warnings, epoch, stated })
     }
 
-    pub fn describe_places(&self) -> String {
+    pub(crate) fn describe_places(&self) -> String {
         let places: Vec<String> = self.places.iter().map(Place::to_string).collect();
         format!(" Its servers stop for good if they back up to where that is recorded: {}.", places.join(", "))
     }
 
     /// Refuses to replace a cluster whose backups still grow.
-    pub async fn check_activity(&mut self, watch: Watch<'_>, stop: &CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn check_activity(&mut self, watch: Watch<'_>, stop: &CancellationToken) -> anyhow::Result<()> {
         if self.succession.is_forced {
             return Ok(());
         }

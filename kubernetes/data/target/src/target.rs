@@ -96,7 +96,7 @@ impl Target {
     }
 
     /// A branch in each of the places.
-    pub fn in_places(places: &[Place], flags: &StorageOptions, branch: Option<&str>) -> Vec<Self> {
+    pub(crate) fn in_places(places: &[Place], flags: &StorageOptions, branch: Option<&str>) -> Vec<Self> {
         places.iter().map(|place| Self::in_place(place, flags, branch)).collect()
     }
 

@@ -72,7 +72,7 @@ impl Cluster {
         cluster
     }
 
-    pub async fn read_pods(&mut self, client: &Client, namespace: &str) -> Result<(), api_client::Error> {
+    pub(crate) async fn read_pods(&mut self, client: &Client, namespace: &str) -> Result<(), api_client::Error> {
         let selection = Selection::all().namespace(namespace);
         let pods = client.api::<Pod>().list_matching(&selection, |pod| claims(pod).next().is_some()).await?;
         self.pods.extend(pods.into_iter().map(Arc::new));
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Whether pods of both have one controller, or one image: some operators make a StatefulSet for each replica.
-    pub fn are_replicas(&self, one: &Volume, other: &Volume) -> bool {
+    pub(crate) fn are_replicas(&self, one: &Volume, other: &Volume) -> bool {
         let are_alike = |a: &Pod, b: &Pod| {
             a.controller().zip(b.controller()).is_some_and(|(a, b)| a.uid == b.uid)
                 || a.spec.containers.first().zip(b.spec.containers.first()).is_some_and(|(a, b)| a.image == b.image)
@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     /// The node, if it can copy and restore volumes now.
-    pub fn working_node(&self, name: &str) -> Result<&Node, Refusal> {
+    pub(crate) fn working_node(&self, name: &str) -> Result<&Node, Refusal> {
         let node = self.nodes.get(name).ok_or_else(|| Refusal::NoNode(name.to_owned()))?;
         let ready = node.status.conditions.find(NodeConditionType::Ready);
         if ready.is_none_or(|ready| ready.status != ConditionStatus::True) {
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Checks that the volume's pods come back after an eviction.
-    pub fn check_controllers(&self, volume: &Volume) -> Result<(), Refusal> {
+    pub(crate) fn check_controllers(&self, volume: &Volume) -> Result<(), Refusal> {
         let bare = self
             .users(volume)
             .into_iter()
@@ -141,7 +141,7 @@ impl Cluster {
 
     /// Checks the required anti-affinity between the volume's pods and those that other volumes of their namespace tie
     /// to a node. The scheduler cannot part them afterwards.
-    pub fn check_apart(&self, volume: &Volume, to: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_apart(&self, volume: &Volume, to: &str) -> Result<(), Refusal> {
         let target = self.working_node(to)?;
         let group = self.group(volume);
         let users = self.users(volume);
@@ -165,7 +165,12 @@ impl Cluster {
     }
 
     /// Checks that the volume's pods can run on the node, if the volumes for which `follows` holds go there too.
-    pub fn check_target(&self, volume: &Volume, to: &str, follows: impl Fn(&Volume) -> bool) -> Result<Place, Refusal> {
+    pub(crate) fn check_target(
+        &self,
+        volume: &Volume,
+        to: &str,
+        follows: impl Fn(&Volume) -> bool,
+    ) -> Result<Place, Refusal> {
         let target = self.working_node(to)?;
         if target.spec.unschedulable {
             return Err(Refusal::Cordoned(to.to_owned()));

@@ -129,7 +129,7 @@ impl Repositories {
     }
 
     /// The inherited target that has this repository of the volume.
-    pub async fn inherited(&self, volume: &str, id: Id) -> anyhow::Result<Option<&Self>> {
+    pub(crate) async fn inherited(&self, volume: &str, id: Id) -> anyhow::Result<Option<&Self>> {
         for other in &self.inherited {
             if other.has(volume, id, false).await.with_context(|| other.target.place.to_string())? {
                 return Ok(Some(other));
@@ -140,7 +140,7 @@ impl Repositories {
 
     /// Gives the cluster's repositories this server's password, as far as they had its former one, and removes the
     /// target's password once none needs it. It also caches their keys for the next change. Returns the failures.
-    pub async fn follow_password(&self, cluster: &str) -> anyhow::Result<Vec<anyhow::Error>> {
+    pub(crate) async fn follow_password(&self, cluster: &str) -> anyhow::Result<Vec<anyhow::Error>> {
         let (volumes, files) = self.target.children("").await?;
         let mut failures = Vec::new();
         let mut are_all_ours = true;

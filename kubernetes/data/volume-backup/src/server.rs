@@ -71,7 +71,7 @@ impl Server {
         read_volume(&self.client, name).await
     }
 
-    pub async fn current_state(&self, name: &str) -> anyhow::Result<Option<Volume>> {
+    pub(crate) async fn current_state(&self, name: &str) -> anyhow::Result<Option<Volume>> {
         Ok(self.current(name).await?.and_then(|object| Volume::read(&object).ok()))
     }
 

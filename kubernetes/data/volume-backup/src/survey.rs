@@ -112,7 +112,7 @@ impl Facts {
         Self { answers: reports.into_iter().map(answer).collect(), in_target: None }
     }
 
-    pub fn held_on(&self, node: &str) -> Option<&[Held]> {
+    pub(crate) fn held_on(&self, node: &str) -> Option<&[Held]> {
         self.answers.get(node)?.as_deref().ok()
     }
 

@@ -18,7 +18,7 @@ impl Severity {
         findings.into_iter().map(|finding| finding.severity).max().unwrap_or(Self::Ok)
     }
 
-    pub fn error_if(is_error: bool) -> Self {
+    pub(crate) fn error_if(is_error: bool) -> Self {
         if is_error { Self::Error } else { Self::Warning }
     }
 

@@ -39,14 +39,14 @@ pub struct Backend {
 
 impl Backend {
     /// Stores the last snapshot that rustic wrote.
-    pub fn commit_snapshot(&self) -> Id {
+    pub(crate) fn commit_snapshot(&self) -> Id {
         let (id, content) = self.uncommitted.lock().take().expect("a snapshot is written before it is committed");
         parent::request(Request::Write(FileKind::Snapshot, id), &[content]);
         id
     }
 
     /// Runs `action` while rustic sees only these files of a kind.
-    pub fn with_listing<T>(&self, kind: FileKind, files: Vec<(Id, u64)>, action: impl FnOnce() -> T) -> T {
+    pub(crate) fn with_listing<T>(&self, kind: FileKind, files: Vec<(Id, u64)>, action: impl FnOnce() -> T) -> T {
         self.listings.lock().insert(kind, files);
         let result = action();
         self.listings.lock().remove(&kind);

@@ -39,18 +39,18 @@ impl Out {
         self.len += bytes.len();
     }
 
-    pub fn put_head(&mut self, length: usize, kind: u8, flags: u8, stream: u32) {
+    pub(crate) fn put_head(&mut self, length: usize, kind: u8, flags: u8, stream: u32) {
         self.put(&Head { length, kind, flags, stream }.bytes());
     }
 
-    pub fn put_frame(&mut self, kind: u8, flags: u8, stream: u32, content: &[u8]) {
+    pub(crate) fn put_frame(&mut self, kind: u8, flags: u8, stream: u32, content: &[u8]) {
         debug_assert!(content.len() < 1 << 24);
         self.tail.reserve(HEAD_BYTES + content.len());
         self.put_head(content.len(), kind, flags, stream);
         self.put(content);
     }
 
-    pub fn put_shared(&mut self, bytes: Bytes) {
+    pub(crate) fn put_shared(&mut self, bytes: Bytes) {
         if bytes.len() < LARGE {
             return self.put(&bytes);
         }

@@ -192,7 +192,7 @@ impl<T> Connection<T> {
         self.streams.get_mut(&stream).map(|stream| &mut stream.data)
     }
 
-    pub fn all_data(&self) -> impl Iterator<Item = (u32, &T)> {
+    pub(crate) fn all_data(&self) -> impl Iterator<Item = (u32, &T)> {
         self.streams.iter().map(|(id, stream)| (*id, &stream.data))
     }
 

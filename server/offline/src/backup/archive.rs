@@ -318,7 +318,7 @@ pub fn segments(chain_dir: &Path) -> Result<Vec<(u64, PathBuf)>, BackupError> {
 }
 
 /// Their manifests, likewise.
-pub fn segment_manifests(chain_dir: &Path) -> Result<Vec<(u64, PathBuf)>, BackupError> {
+pub(crate) fn segment_manifests(chain_dir: &Path) -> Result<Vec<(u64, PathBuf)>, BackupError> {
     numbered(chain_dir, SEGMENT, ".json")
 }
 
@@ -346,7 +346,7 @@ fn remove_partial(dir: &Path, prefix: &str) -> Result<(), BackupError> {
 }
 
 /// What a crash has left half written, or half removed, of what begins with `prefix`.
-pub fn partials(dir: &Path, prefix: &str) -> Result<Vec<PathBuf>, BackupError> {
+pub(crate) fn partials(dir: &Path, prefix: &str) -> Result<Vec<PathBuf>, BackupError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).at(dir)? {
         let entry = entry.at(dir)?;

@@ -170,7 +170,7 @@ pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
 }
 
 /// Where a file stands until it is whole.
-pub fn partial_path(path: &Path) -> std::path::PathBuf {
+pub(crate) fn partial_path(path: &Path) -> std::path::PathBuf {
     let mut name = path.file_name().expect("a file has a name").to_os_string();
     name.push(".partial");
     path.with_file_name(name)

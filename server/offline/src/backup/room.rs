@@ -141,7 +141,7 @@ impl Room {
 ///
 /// # Errors
 /// If so many more bytes would use the reserve of the file system.
-pub fn check_reserve(dir: &Path, bytes: u64) -> Result<(), BackupError> {
+pub(crate) fn check_reserve(dir: &Path, bytes: u64) -> Result<(), BackupError> {
     check_spare(spare(dir).at(dir)?, bytes)
 }
 

@@ -136,7 +136,7 @@ impl Reader {
     }
 
     /// Of the pages read so far.
-    pub fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.pages_read.get() * self.page_bytes
     }
 

@@ -39,7 +39,7 @@ pub struct Room {
 
 impl Room {
     /// With room for the content of a bucket that was empty: `count` keys, with values of `value_bytes` in all.
-    pub fn with_content(self, count: u64, key_bytes_max: usize, value_bytes: u64) -> Room {
+    pub(crate) fn with_content(self, count: u64, key_bytes_max: usize, value_bytes: u64) -> Room {
         let element_bytes = ELEMENT_HEADER_BYTES + key_bytes_max;
         let used_bytes_min = (PAGE_BYTES - UNUSED_BYTES_MAX - PAGE_HEADER_BYTES) as u64;
         // The last leaf may leave a whole page unused, and needs a header too.

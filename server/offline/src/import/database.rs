@@ -244,7 +244,7 @@ impl Auth {
 
 impl Described {
     /// Whether `id` is a member, or was one.
-    pub fn has_had(&self, id: MemberId) -> bool {
+    pub(crate) fn has_had(&self, id: MemberId) -> bool {
         self.removed.contains(&id) || self.members.iter().any(|member| member.id == id)
     }
 

@@ -106,7 +106,7 @@ struct Peer {
 impl Membership {
     /// That of the newest snapshot file in `snap` that is not ahead of the entry `index_max`, and its index. A log without
     /// one begins with the changes that add the first members. A damaged file is passed over, as etcd does.
-    pub fn of_snapshot(snap: &Path, index_max: u64) -> Result<(u64, Membership), ImportError> {
+    pub(crate) fn of_snapshot(snap: &Path, index_max: u64) -> Result<(u64, Membership), ImportError> {
         Ok(snap::newest(snap, index_max, Membership::decode)?.unwrap_or_default())
     }
 
@@ -128,7 +128,7 @@ impl Membership {
     }
 
     /// The database's copy, which is what etcd 3.7 starts from: it needs no snapshot file.
-    pub fn of_database(database: &Described) -> Membership {
+    pub(crate) fn of_database(database: &Described) -> Membership {
         let peer = |member: &raft::Member| Peer { urls: member.peer_urls.clone(), is_learner: member.is_learner };
         Membership {
             peers: database.members.iter().map(|member| (member.id.0, peer(member))).collect(),
@@ -178,11 +178,11 @@ impl Membership {
         Ok(true)
     }
 
-    pub fn has_one_voter(&self) -> bool {
+    pub(crate) fn has_one_voter(&self) -> bool {
         self.peers.values().filter(|peer| !peer.is_learner).count() == 1
     }
 
-    pub fn has_learners(&self) -> bool {
+    pub(crate) fn has_learners(&self) -> bool {
         self.peers.values().any(|peer| peer.is_learner)
     }
 

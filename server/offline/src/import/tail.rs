@@ -115,7 +115,7 @@ impl Tail {
     }
 
     /// Whether the files do not tell the outcome of a change of members.
-    pub fn has_open_change(&self) -> bool {
+    pub(crate) fn has_open_change(&self) -> bool {
         self.membership.is_uncertain || self.entries.range(self.committed..).any(|(_, is_change)| *is_change)
     }
 

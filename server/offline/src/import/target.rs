@@ -107,7 +107,7 @@ impl Target {
     }
 
     /// The same; `fill` also says what the member's log begins with. It may put files beside the store.
-    pub fn build_from<E: From<ImportError>>(
+    pub(crate) fn build_from<E: From<ImportError>>(
         &self,
         bump: Option<i64>,
         fill: impl FnOnce(&Path) -> Result<Beginning, E>,

@@ -183,7 +183,11 @@ impl Client {
         Client::open_until(hub, member, std::future::pending())
     }
 
-    pub fn open_until(hub: &Hub, member: TestMember, leader_lost: impl Future<Output = ()> + Send + 'static) -> Client {
+    pub(crate) fn open_until(
+        hub: &Hub,
+        member: TestMember,
+        leader_lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Client {
         let (requests, receiver) = mpsc::unbounded_channel();
         let receiver = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
         let responses = stream::open(hub, Arc::new(member), receiver, leader_lost, AllButForbidden, None);
@@ -201,7 +205,7 @@ impl Client {
     }
 
     /// Watches all keys.
-    pub fn create_all(&self, start_revision: i64) {
+    pub(crate) fn create_all(&self, start_revision: i64) {
         let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
         self.create(WatchCreateRequest { key, range_end, start_revision, ..Default::default() });
     }
@@ -218,7 +222,7 @@ impl Client {
         self.next_result().await.expect("the stream goes on").expect("no error")
     }
 
-    pub async fn next_result(&mut self) -> Option<Result<WatchResponse, Status>> {
+    pub(crate) async fn next_result(&mut self) -> Option<Result<WatchResponse, Status>> {
         tokio::time::timeout(PATIENCE, self.responses.next()).await.expect("a response comes in time")
     }
 
@@ -229,7 +233,7 @@ impl Client {
     }
 
     /// Of one watch of all keys: its events up to `last` are each revision once, in order, from `first` on.
-    pub async fn sees_each_revision(&mut self, first: i64, last: i64) {
+    pub(crate) async fn sees_each_revision(&mut self, first: i64, last: i64) {
         let mut expected = first;
         while expected <= last {
             let response = self.next().await;

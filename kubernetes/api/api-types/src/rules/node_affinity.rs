@@ -140,7 +140,7 @@ impl ParsedNodeSelector {
     }
 
     /// With an empty name `matchFields` is ignored, which is how upstream checks a volume's node affinity.
-    pub fn matches_name_and_labels(&self, name: &str, labels: &Labels) -> bool {
+    pub(crate) fn matches_name_and_labels(&self, name: &str, labels: &Labels) -> bool {
         self.terms.iter().any(|term| term.matches(name, labels))
     }
 }

@@ -93,7 +93,7 @@ impl Managers {
         Managers(by_owner.into_values().collect())
     }
 
-    pub fn write_to(mut self, object: &mut Object) {
+    pub(crate) fn write_to(mut self, object: &mut Object) {
         let Some(metadata) = object.as_object_mut() else { return };
         let metadata = metadata.entry("metadata").or_insert_with(|| json!({}));
         let Some(metadata) = metadata.as_object_mut() else { return };
@@ -140,7 +140,7 @@ impl Managers {
     }
 
     /// Merges the oldest `Update` entries of each API version to bound the length of the list.
-    pub fn cap(&mut self) {
+    pub(crate) fn cap(&mut self) {
         let updaters = self.0.iter().filter(|entry| !entry.id.is_applied).count();
         if updaters <= UPDATERS_MAX {
             return;
@@ -168,7 +168,7 @@ impl Managers {
     }
 
     /// Collapses the ownership of fields that were granular and that the schema now declares atomic.
-    pub fn reconcile_with_schema(&mut self, write: &Write<'_>, live: &Object) {
+    pub(crate) fn reconcile_with_schema(&mut self, write: &Write<'_>, live: &Object) {
         self.0.retain_mut(|entry| {
             if entry.id.api_version == write.api_version {
                 reconcile(write.topology(), &mut entry.fields);

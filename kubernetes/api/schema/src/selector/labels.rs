@@ -248,7 +248,7 @@ impl LabelSelector {
         self.matches_labels(object.map("/metadata/labels"))
     }
 
-    pub fn matches_labels(&self, labels: Option<&Map<String, Value>>) -> bool {
+    pub(crate) fn matches_labels(&self, labels: Option<&Map<String, Value>>) -> bool {
         self.matches_by(|key| labels?.get(key)?.as_str())
     }
 

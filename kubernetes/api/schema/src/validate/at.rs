@@ -63,7 +63,7 @@ impl<'a> Report<'a> {
     }
 
     /// Like [`Self::root`], for an object of a known type.
-    pub fn typed_root(&'a self, object: &'a Value, shape: Option<&'a Shape>) -> At<'a> {
+    pub(crate) fn typed_root(&'a self, object: &'a Value, shape: Option<&'a Shape>) -> At<'a> {
         At { shape: shape.filter(|_| cfg!(debug_assertions)), ..self.root(object) }
     }
 
@@ -131,7 +131,7 @@ impl<'a> At<'a> {
 
     /// Returns a field that the type may lack: in code that several types share, or for a path that only upstream's
     /// errors have.
-    pub fn at_unchecked(self, name: &'a str) -> At<'a> {
+    pub(crate) fn at_unchecked(self, name: &'a str) -> At<'a> {
         let at = self.step(Segment::Name(name), self.value.get(name).unwrap_or(&NULL));
         match self.shape {
             Some(Shape::Struct(of)) => At { shape: of.field(name).map(|field| &field.shape), ..at },
@@ -170,12 +170,12 @@ impl<'a> At<'a> {
     }
 
     /// Returns the same value with the last path segment replaced by a map key.
-    pub fn as_key(self, key: &'a str) -> At<'a> {
+    pub(crate) fn as_key(self, key: &'a str) -> At<'a> {
         At { shape: self.shape, ..self.parent().step(Segment::Key(key), self.value) }
     }
 
     /// Returns the same value with an empty path, for errors about the whole object.
-    pub fn at_root(self) -> At<'a> {
+    pub(crate) fn at_root(self) -> At<'a> {
         At { position: 0, ..self }
     }
 
@@ -325,17 +325,17 @@ impl<'a> At<'a> {
     }
 
     /// Like [`Self::invalid`], with another value in the message.
-    pub fn invalid_as(self, value: impl Into<Value>, detail: &str) {
+    pub(crate) fn invalid_as(self, value: impl Into<Value>, detail: &str) {
         self.record("FieldValueInvalid", "Invalid value", Some(rendered(&value.into())), detail);
     }
 
     /// Like [`Self::invalid`], with a value that is already formatted.
-    pub fn invalid_text(self, rendered: &str, detail: &str) {
+    pub(crate) fn invalid_text(self, rendered: &str, detail: &str) {
         self.record("FieldValueInvalid", "Invalid value", Some(rendered.to_owned()), detail);
     }
 
     /// Like [`Self::invalid`], without a value in the message.
-    pub fn invalid_without_value(self, detail: &str) {
+    pub(crate) fn invalid_without_value(self, detail: &str) {
         self.record("FieldValueInvalid", "Invalid value", None, detail);
     }
 
@@ -358,7 +358,7 @@ impl<'a> At<'a> {
         self.unsupported_as(self.rendered(), supported);
     }
 
-    pub fn unsupported_as(self, rendered: String, supported: &[&str]) {
+    pub(crate) fn unsupported_as(self, rendered: String, supported: &[&str]) {
         let supported: Vec<String> = supported.iter().map(|value| quote(value)).collect();
         let detail = format!("supported values: {}", supported.join(", "));
         self.record("FieldValueNotSupported", "Unsupported value", Some(rendered), &detail);
@@ -368,16 +368,16 @@ impl<'a> At<'a> {
         self.record("FieldValueDuplicate", "Duplicate value", Some(self.rendered()), "");
     }
 
-    pub fn duplicate_as(self, value: impl Into<Value>, detail: &str) {
+    pub(crate) fn duplicate_as(self, value: impl Into<Value>, detail: &str) {
         self.record("FieldValueDuplicate", "Duplicate value", Some(rendered(&value.into())), detail);
     }
 
     /// Like [`Self::duplicate`], with a value that is already formatted.
-    pub fn duplicate_text(self, rendered: &str) {
+    pub(crate) fn duplicate_text(self, rendered: &str) {
         self.duplicate_detail(rendered, "");
     }
 
-    pub fn duplicate_detail(self, rendered: &str, detail: &str) {
+    pub(crate) fn duplicate_detail(self, rendered: &str, detail: &str) {
         self.record("FieldValueDuplicate", "Duplicate value", Some(rendered.to_owned()), detail);
     }
 
@@ -390,11 +390,11 @@ impl<'a> At<'a> {
         self.record("FieldValueTooLong", "Too long", None, &format!("may not be more than {max} {bytes}"));
     }
 
-    pub fn too_many(self, max: usize) {
+    pub(crate) fn too_many(self, max: usize) {
         self.too_many_of(self.len(), max);
     }
 
-    pub fn too_many_of(self, actual: usize, max: usize) {
+    pub(crate) fn too_many_of(self, actual: usize, max: usize) {
         let items = if max == 1 { "item" } else { "items" };
         let detail = format!("must have at most {max} {items}");
         self.record("FieldValueTooMany", "Too many", Some(actual.to_string()), &detail);
@@ -415,7 +415,7 @@ impl<'a> At<'a> {
     }
 
     /// Rejects each of the named fields that is empty.
-    pub fn require_all(self, names: &[&'static str]) {
+    pub(crate) fn require_all(self, names: &[&'static str]) {
         for name in names {
             self.at(name).require();
         }
@@ -435,13 +435,13 @@ impl<'a> At<'a> {
     }
 
     /// Checks the format of the string unless it is empty.
-    pub fn check_format_if_set(self, format: fn(&str) -> Messages) {
+    pub(crate) fn check_format_if_set(self, format: fn(&str) -> Messages) {
         if !self.is_empty() {
             self.check_format(format);
         }
     }
 
-    pub fn not_negative(self) {
+    pub(crate) fn not_negative(self) {
         if self.int() < 0 {
             self.invalid("must be greater than or equal to 0");
         }
@@ -465,7 +465,7 @@ impl<'a> At<'a> {
     }
 
     /// Rejects a change to an immutable string.
-    pub fn immutable_string(self, old: At<'_>) {
+    pub(crate) fn immutable_string(self, old: At<'_>) {
         super::internal::immutable(self, old, "s");
     }
 }

@@ -64,7 +64,7 @@ impl Key {
         matches!(self.flag.get_action(), ArgAction::Append)
     }
 
-    pub fn is_collection(&self) -> bool {
+    pub(crate) fn is_collection(&self) -> bool {
         self.is_list() || self.has_type::<Document>()
     }
 

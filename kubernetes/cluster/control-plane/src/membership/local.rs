@@ -122,7 +122,7 @@ impl LocalMember {
         &self.0.name
     }
 
-    pub fn api_port(&self) -> u16 {
+    pub(crate) fn api_port(&self) -> u16 {
         self.0.api_port
     }
 

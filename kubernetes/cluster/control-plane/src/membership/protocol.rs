@@ -174,7 +174,7 @@ impl Remote {
     }
 
     /// A client with this server's own credential.
-    pub fn as_server(url: &str, data_dir: &DataDir) -> anyhow::Result<Self> {
+    pub(crate) fn as_server(url: &str, data_dir: &DataDir) -> anyhow::Result<Self> {
         Self::new(url, read_pki(data_dir, "ca.crt")?, credential(data_dir)?)
     }
 

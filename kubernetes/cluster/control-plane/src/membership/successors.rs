@@ -18,7 +18,7 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl LocalMember {
     /// Fails if the cluster has gone on elsewhere. Otherwise it returns the recovered servers that run beside it.
-    pub async fn check_successors(&self) -> Result<Vec<String>, Removed> {
+    pub(crate) async fn check_successors(&self) -> Result<Vec<String>, Removed> {
         let own = self.standing();
         let contacts = own.contacts();
         let statuses = join_all(contacts.iter().map(|url| protocol::status(url, self.data_dir()))).await;

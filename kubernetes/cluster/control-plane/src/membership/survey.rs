@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Refuses a recovery that is not needed, or that may split a working cluster.
-pub async fn check_recovery(data_dir: &DataDir, is_forced: bool) -> anyhow::Result<()> {
+pub(crate) async fn check_recovery(data_dir: &DataDir, is_forced: bool) -> anyhow::Result<()> {
     let disk = identity::observe(data_dir).await?;
     plan::recover(&disk, &[], is_forced)?;
     let state = State::read(data_dir)?.unwrap_or_default();

@@ -79,7 +79,7 @@ impl Announcement {
         Ok(())
     }
 
-    pub async fn pod_with_old_token(
+    pub(crate) async fn pod_with_old_token(
         &self,
         client: &Client,
         kubelet: &kubelet::Options,

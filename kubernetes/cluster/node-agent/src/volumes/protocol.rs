@@ -38,7 +38,7 @@ pub const GENERATION_TAG: &str = "generation=";
 pub const INCONSISTENT_TAG: &str = "inconsistent";
 /// The tag of a snapshot that only the schedule has asked for. Such ones are thinned with age.
 pub const SCHEDULED_TAG: &str = "scheduled";
-pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
+pub(crate) const REPEAT_DELAY: Duration = Duration::from_secs(30);
 pub const TARGET_FULL: StatusCode = StatusCode::CONFLICT;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -112,7 +112,7 @@ impl Cluster {
         self.find(&self.namespaces, ("", "namespaces"), "", name).await
     }
 
-    pub async fn priority_class(&self, name: &str) -> Result<Option<Arc<Object>>, Status> {
+    pub(crate) async fn priority_class(&self, name: &str) -> Result<Option<Arc<Object>>, Status> {
         self.find(&self.priority_classes, ("scheduling.k8s.io", "priorityclasses"), "", name).await
     }
 
@@ -120,11 +120,11 @@ impl Cluster {
         self.find(&self.storage_classes, ("storage.k8s.io", "storageclasses"), "", name).await
     }
 
-    pub async fn runtime_class(&self, name: &str) -> Result<Option<Arc<Object>>, Status> {
+    pub(crate) async fn runtime_class(&self, name: &str) -> Result<Option<Arc<Object>>, Status> {
         self.find(&self.runtime_classes, ("node.k8s.io", "runtimeclasses"), "", name).await
     }
 
-    pub async fn decoded_quotas(&self, namespace: &str) -> Vec<Arc<Object>> {
+    pub(crate) async fn decoded_quotas(&self, namespace: &str) -> Vec<Arc<Object>> {
         let mut quotas = Vec::new();
         for quota in self.quotas.list(namespace).await {
             quotas.push(quota.decode().await);

@@ -77,7 +77,7 @@ impl Matching {
     }
 
     /// Parses an entry of `webhooks`. Without rules it matches nothing.
-    pub fn of_webhook(webhook: &Value) -> Self {
+    pub(crate) fn of_webhook(webhook: &Value) -> Self {
         Self::new(webhook, Some(rules(webhook.items("/rules"))), Vec::new())
     }
 
@@ -89,7 +89,7 @@ impl Matching {
     }
 
     /// The version in which the request matches, or `None` if it does not match.
-    pub async fn matched_version(
+    pub(crate) async fn matched_version(
         &self,
         cluster: &Cluster,
         attributes: &Attributes,

@@ -34,7 +34,7 @@ mod webhooks;
 use std::{sync::Arc, time::Instant};
 
 pub(crate) use pod_security::template;
-pub use webhooks::PATCH_ANNOTATION;
+pub(crate) use webhooks::PATCH_ANNOTATION;
 
 pub use self::error::ConfigError;
 use self::{
@@ -135,7 +135,7 @@ impl Admission {
     }
 
     /// Runs mutating admission. The object has no UID yet, and no name if it uses `generateName`.
-    pub async fn mutate(&self, attributes: &mut Attributes) -> Result<(), Status> {
+    pub(crate) async fn mutate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         self.mutate_request(attributes, false).await
     }
 
@@ -153,7 +153,7 @@ impl Admission {
         rbac::check_escalation_at(&self.authorizer, attributes, if is_post { "" } else { &attributes.name }).await
     }
 
-    pub fn has_mutating_webhooks(&self) -> bool {
+    pub(crate) fn has_mutating_webhooks(&self) -> bool {
         self.webhooks.has_mutating(&self.cluster)
     }
 

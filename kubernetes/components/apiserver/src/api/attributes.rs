@@ -89,7 +89,7 @@ impl Attributes {
         self.operation == Operation::Create
     }
 
-    pub fn is_update(&self) -> bool {
+    pub(crate) fn is_update(&self) -> bool {
         self.operation == Operation::Update
     }
 

@@ -143,7 +143,7 @@ impl Status {
         Self::new(404, "NotFound", message).with_details(group, resource, name)
     }
 
-    pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
+    pub(crate) fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualified(group, resource));
         Self::new(409, "AlreadyExists", message).with_details(group, resource, name)
     }
@@ -208,7 +208,7 @@ impl Status {
         Self::new(504, "Timeout", format!("Timeout: {why}")).retry_after(retry_after)
     }
 
-    pub fn with_continue(mut self, token: &str) -> Self {
+    pub(crate) fn with_continue(mut self, token: &str) -> Self {
         token.clone_into(&mut self.continue_token);
         self
     }
@@ -226,7 +226,7 @@ impl Status {
     }
 
     /// The `Status` object for the response body.
-    pub fn to_object(&self) -> Object {
+    pub(crate) fn to_object(&self) -> Object {
         let mut object = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.message, "reason": self.reason, "code": self.code,

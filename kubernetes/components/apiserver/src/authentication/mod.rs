@@ -207,7 +207,7 @@ impl Authenticator {
     }
 
     /// Removes credentials from the headers, so that they do not reach a pod or server that the request is proxied to.
-    pub fn remove_credentials(&self, headers: &mut http::HeaderMap) {
+    pub(crate) fn remove_credentials(&self, headers: &mut http::HeaderMap) {
         tokens::remove(headers);
         if let Some(proxy) = &*self.front_proxy.read() {
             proxy.remove(headers);

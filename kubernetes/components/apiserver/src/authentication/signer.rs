@@ -157,7 +157,7 @@ impl ExternalSigner {
     }
 
     /// Returns the keys, refreshed first if `id` is unknown.
-    pub async fn keys_including(&self, id: &str) -> Arc<[PublicKey]> {
+    pub(crate) async fn keys_including(&self, id: &str) -> Arc<[PublicKey]> {
         let is_known = id.is_empty() || self.keys().0.iter().any(|key| key.id == id);
         if !is_known && let Err(why) = self.refresh().await {
             tracing::debug!(%why, "failed to fetch the external signer's keys");

@@ -59,7 +59,7 @@ impl<'a> Action<'a> {
     }
 
     /// Takes the name from the `metadata.name` selector of a list or watch, so that `resourceNames` rules apply.
-    pub fn with_selected_name(mut self) -> Self {
+    pub(crate) fn with_selected_name(mut self) -> Self {
         if self.name.is_empty() && ["list", "watch"].contains(&self.verb) {
             let selected = self.field_terms().find(|(field, is_equal, _)| *field == "metadata.name" && *is_equal);
             self.name = selected.map_or("", |(_, _, name)| name);
@@ -68,7 +68,7 @@ impl<'a> Action<'a> {
     }
 
     /// The resource and subresource as RBAC rules spell them, such as `pods/exec`.
-    pub fn full_resource(&self) -> String {
+    pub(crate) fn full_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.to_owned()
         } else {
@@ -122,7 +122,7 @@ impl Decision {
         Self { allowed: false, denied: true, reason: reason.into() }
     }
 
-    pub fn no_opinion(reason: impl Into<String>) -> Self {
+    pub(crate) fn no_opinion(reason: impl Into<String>) -> Self {
         Self { allowed: false, denied: false, reason: reason.into() }
     }
 }

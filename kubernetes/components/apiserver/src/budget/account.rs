@@ -246,14 +246,14 @@ impl Account {
     }
 
     /// `None` if the request would have to wait.
-    pub fn try_take(self: &Arc<Self>, key: Key, turn: Turn, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_take(self: &Arc<Self>, key: Key, turn: Turn, bytes: usize) -> Option<Reservation> {
         let mut state = self.state.lock();
         let is_next = turn == Turn::More || !state.queues.contains_key(&key);
         (is_next && state.fits(key, bytes)).then(|| self.add(&mut state, key, bytes))
     }
 
     /// Takes bytes that a request can do without, if that leaves most of its flow's room.
-    pub fn take_spare(self: &Arc<Self>, key: Key, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn take_spare(self: &Arc<Self>, key: Key, bytes: usize) -> Option<Reservation> {
         let mut state = self.state.lock();
         (state.held(key.0).total() + bytes <= state.free() / 4).then(|| self.add(&mut state, key, bytes))
     }
@@ -276,7 +276,7 @@ impl Account {
     }
 
     /// Waits until the flow's streams may produce more output.
-    pub fn poll_output_room(&self, flow: FlowId, cx: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_output_room(&self, flow: FlowId, cx: &Context<'_>) -> Poll<()> {
         if self.is_tight.load(Relaxed) {
             let mut state = self.state.lock();
             if !state.has_output_room(flow) {
@@ -288,7 +288,7 @@ impl Account {
     }
 
     /// Whether the flow's output keeps requests waiting, or is unowned and too much.
-    pub fn is_congested(&self, flow: FlowId) -> bool {
+    pub(crate) fn is_congested(&self, flow: FlowId) -> bool {
         let state = self.state.lock();
         !state.has_output_room(flow) || state.is_exhausted() || state.held(flow).of(Purpose::Unowned) > state.limit / 2
     }
@@ -308,7 +308,7 @@ impl Reservation {
         self.bytes
     }
 
-    pub fn is_overdraft(&self) -> bool {
+    pub(crate) fn is_overdraft(&self) -> bool {
         self.key.1 == Purpose::Overdraft
     }
 

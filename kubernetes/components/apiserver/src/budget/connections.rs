@@ -122,7 +122,7 @@ impl LongRunning {
 
 impl Connection {
     /// Records that a request's headers have arrived. Only HTTP/1 keeps a buffer that they or a body have enlarged.
-    pub fn received_headers(&self, is_http2: bool) {
+    pub(crate) fn received_headers(&self, is_http2: bool) {
         let mut state = self.state.lock();
         state.recent_bytes = 0;
         if is_http2 {

@@ -46,7 +46,7 @@ impl Pool {
     /// number of them. The cluster's own components have one for each namespace that they work on. Anonymous
     /// requests are one flow, whatever namespace they name. The pods of `kube-system` are also told apart by node, or a
     /// few nodes that do not read their lists would hold up a DaemonSet on all others.
-    pub fn flow_of(&self, user: &User, namespace: &str) -> FlowId {
+    pub(crate) fn flow_of(&self, user: &User, namespace: &str) -> FlowId {
         let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
         let is_component = account.is_some_and(|(home, _)| home == "kube-system");
         let node = user.extra.get("authentication.kubernetes.io/node-name").filter(|_| is_component);

@@ -55,7 +55,7 @@ pub struct Connection {
 
 impl Connection {
     /// Records whether a write has to wait.
-    pub fn set_blocked(&self, writer: Option<&Waker>) {
+    pub(crate) fn set_blocked(&self, writer: Option<&Waker>) {
         let mut blocked = self.blocked.lock();
         *blocked = writer.map(|writer| (blocked.take().map_or_else(Instant::now, |(since, _)| since), writer.clone()));
     }
@@ -65,7 +65,7 @@ impl Connection {
     }
 
     /// Whether the stream of the current task must end.
-    pub fn is_reset(&self) -> bool {
+    pub(crate) fn is_reset(&self) -> bool {
         let reset = self.reset.lock();
         !reset.is_empty() && reset.contains(&task::id())
     }
@@ -148,7 +148,7 @@ impl Unsent {
     }
 
     /// Waits until the current task's stream has no charge.
-    pub fn poll_sent(&self) -> Poll<()> {
+    pub(crate) fn poll_sent(&self) -> Poll<()> {
         let mut streams = self.streams.lock();
         let Some(stream) = streams.get_mut(&task::id()) else { return Poll::Ready(()) };
         stream.awaits_end = true;

@@ -23,7 +23,7 @@ impl<T> Lazy<T> {
     }
 
     #[cfg(test)]
-    pub fn is_compiled(&self) -> bool {
+    pub(crate) fn is_compiled(&self) -> bool {
         self.value.get().is_some()
     }
 }

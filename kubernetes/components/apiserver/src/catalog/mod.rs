@@ -139,7 +139,7 @@ impl Resource {
         self.group == group && self.plural == plural
     }
 
-    pub fn has_verb(&self, verb: &str) -> bool {
+    pub(crate) fn has_verb(&self, verb: &str) -> bool {
         self.verbs.iter().any(|known| known == verb)
     }
 

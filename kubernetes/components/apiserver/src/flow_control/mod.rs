@@ -156,7 +156,7 @@ impl FlowController {
 
     /// Lets the create or binding of a pod wait while there is [`backpressure`], without its `seat`. The request must be
     /// authorized, because it takes its namespace's turn. The caller keeps the ticket until the request ends.
-    pub async fn hold_back(
+    pub(crate) async fn hold_back(
         self: &Arc<Self>,
         seat: &mut Option<Seat>,
         user: &User,

@@ -22,7 +22,7 @@ pub struct Renewals {
 
 impl Renewals {
     /// Waits until the renewal's group starts.
-    pub async fn join_group(&self) {
+    pub(crate) async fn join_group(&self) {
         let now = Instant::now();
         let start = self.start_for(now);
         if start > now {

@@ -84,12 +84,12 @@ impl Encoder {
     }
 
     /// Returns an encoder for the `scale` subresource.
-    pub fn of_scales(self, scale: &TypeRef) -> Encoder {
+    pub(crate) fn of_scales(self, scale: &TypeRef) -> Encoder {
         Encoder { scale_table: Some(Table::of(scale)), ..self }
     }
 
     /// Returns an encoder for `podnetworks`. Its events are cached separately from those of whole pods.
-    pub fn of_pod_networks(self) -> Encoder {
+    pub(crate) fn of_pod_networks(self) -> Encoder {
         Encoder { is_reduced: true, cache_key: !self.cache_key, ..self }
     }
 
@@ -214,7 +214,7 @@ impl Encoder {
     }
 
     /// Returns an empty list and the name of its items field.
-    pub fn empty_list(&self, meta: &ListMeta) -> (Object, &'static str) {
+    pub(crate) fn empty_list(&self, meta: &ListMeta) -> (Object, &'static str) {
         let (kind, version) = match self.accepted.form {
             Form::Table => return (self.rows(&[], meta.to_object(), true), "rows"),
             Form::Metadata => ("PartialObjectMetadataList", format!("meta.k8s.io/{}", self.accepted.form_version)),
@@ -370,7 +370,7 @@ impl Encoder {
     }
 
     /// Encodes a watch frame for a decoded object, such as a bookmark.
-    pub fn object_frame(&self, kind: &str, object: Object) -> Option<Bytes> {
+    pub(crate) fn object_frame(&self, kind: &str, object: Object) -> Option<Bytes> {
         let object = match self.accepted.form {
             Form::Metadata => self.metadata(object),
             Form::Table => {

@@ -45,7 +45,7 @@ pub struct EndpointRestrictions {
 }
 
 impl EndpointRestrictions {
-    pub const OBJECT: EndpointRestrictions =
+    pub(crate) const OBJECT: EndpointRestrictions =
         EndpointRestrictions { protobuf: true, forms: true, tables: true, stream: false };
     /// For responses that are not objects of a resource, such as errors and discovery.
     pub const PLAIN: EndpointRestrictions =
@@ -64,7 +64,7 @@ impl Media {
     const ALL: [Media; 3] = [Media::Json, Media::Yaml, Media::Protobuf];
 
     /// Returns the media type of a request body. The default is JSON.
-    pub fn of_body(headers: &HeaderMap) -> Result<Media, Status> {
+    pub(crate) fn of_body(headers: &HeaderMap) -> Result<Media, Status> {
         let text = headers.get(header::CONTENT_TYPE).map_or("", |value| value.to_str().unwrap_or("?"));
         let name = text.split(';').next().unwrap_or("").trim().to_ascii_lowercase();
         if name.is_empty() {

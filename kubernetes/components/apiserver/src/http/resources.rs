@@ -304,7 +304,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the patch options and the patch type.
-    pub fn patch_options(&self) -> Result<(WriteOptions, &'a str), Status> {
+    pub(crate) fn patch_options(&self) -> Result<(WriteOptions, &'a str), Status> {
         let kind = self.context.header(header::CONTENT_TYPE).split(';').next().unwrap_or("").trim();
         let accepted = patch::accepted(self.resource);
         if !accepted.contains(&kind) {

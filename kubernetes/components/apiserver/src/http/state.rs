@@ -54,7 +54,7 @@ pub struct Server {
 
 impl Server {
     /// Whether the bootstrap objects have been created.
-    pub fn is_bootstrapped(&self) -> bool {
+    pub(crate) fn is_bootstrapped(&self) -> bool {
         self.bootstrapped.load(Ordering::Relaxed)
     }
 }

@@ -122,7 +122,7 @@ impl<K: Indexer> InformerCache<K> {
     }
 
     /// Fails if an object of this namespace cannot be decoded. Objects that restrict requests must not be skipped.
-    pub async fn check_readable(&self, namespace: &str) -> Result<(), Status> {
+    pub(crate) async fn check_readable(&self, namespace: &str) -> Result<(), Status> {
         self.synced().await;
         let contents = self.store.read();
         let found = contents.unreadable.iter().find(|((own, _), _)| own == namespace);

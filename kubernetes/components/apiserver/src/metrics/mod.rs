@@ -81,7 +81,7 @@ impl Metrics {
         self.stored.with_label_values(&[group, resource]).set(objects);
     }
 
-    pub fn store_size(&self, bytes: i64) {
+    pub(crate) fn store_size(&self, bytes: i64) {
         self.store_bytes.with_label_values(&["etcd-0"]).set(bytes);
     }
 

@@ -61,7 +61,7 @@ impl ExtensionServer {
     }
 
     /// Returns the group priority and the version priority.
-    pub fn priorities(&self) -> (i64, i64) {
+    pub(crate) fn priorities(&self) -> (i64, i64) {
         let of = |field: &str| self.object["spec"][field].as_i64().unwrap_or(0);
         (of("groupPriorityMinimum"), of("versionPriority"))
     }
@@ -86,7 +86,7 @@ impl ExtensionServer {
     }
 
     /// Fetches the OpenAPI v2 document, if there is one.
-    pub async fn openapi_v2(&self, view: &dyn View) -> Option<Value> {
+    pub(crate) async fn openapi_v2(&self, view: &dyn View) -> Option<Value> {
         self.resources.as_ref()?;
         self.read(view, "/openapi/v2").await.ok()
     }

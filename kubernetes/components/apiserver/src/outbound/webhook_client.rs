@@ -127,12 +127,12 @@ impl WebhookClient {
         })
     }
 
-    pub fn with_initial_backoff(self, initial_backoff: Duration) -> Self {
+    pub(crate) fn with_initial_backoff(self, initial_backoff: Duration) -> Self {
         Self { initial_backoff, ..self }
     }
 
     /// Posts JSON and ignores the response body.
-    pub async fn post_ignoring_response(&self, json: Bytes, timeout: Duration) -> Result<(), WebhookError> {
+    pub(crate) async fn post_ignoring_response(&self, json: Bytes, timeout: Duration) -> Result<(), WebhookError> {
         let result = self.send(Method::POST, &self.url, self.token.as_ref(), json, timeout).await;
         result.map(drop)
     }
@@ -143,7 +143,7 @@ impl WebhookClient {
     }
 
     /// Like [`post`](Self::post), but retries transient failures with backoff. `timeout` applies to each attempt.
-    pub async fn post_with_retries(&self, object: &Value, timeout: Duration) -> Result<Value, WebhookError> {
+    pub(crate) async fn post_with_retries(&self, object: &Value, timeout: Duration) -> Result<Value, WebhookError> {
         let body = Bytes::from(object.to_string());
         let mut backoff = self.initial_backoff;
         for _ in 1..ATTEMPTS_MAX {
@@ -162,7 +162,7 @@ impl WebhookClient {
     }
 
     /// Posts an object once, with a `timeout` query parameter. `left` is the time until the request's deadline.
-    pub async fn post_with_deadline(
+    pub(crate) async fn post_with_deadline(
         &self,
         object: &Value,
         timeout: Duration,
@@ -179,7 +179,7 @@ impl WebhookClient {
     }
 
     /// Gets a text from `url`, with `token` as the bearer token unless it is empty.
-    pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, WebhookError> {
+    pub(crate) async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, WebhookError> {
         let token = (!token.is_empty()).then(|| Token::Fixed(token.to_owned()));
         let result = self.send(Method::GET, url, token.as_ref(), Bytes::new(), timeout).await;
         Ok(String::from_utf8_lossy(&result?).into_owned())

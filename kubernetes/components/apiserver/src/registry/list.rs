@@ -80,7 +80,7 @@ impl Listed {
     }
 
     /// Fails for a summary.
-    pub fn into_stored(self) -> Result<Stored, Status> {
+    pub(crate) fn into_stored(self) -> Result<Stored, Status> {
         match self.content {
             Content::Whole { value, protobuf } => {
                 Ok(Stored { protobuf, ..Stored::new(self.key, value, self.revision) })

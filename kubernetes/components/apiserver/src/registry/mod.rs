@@ -129,7 +129,7 @@ impl Registry {
     }
 
     /// Replaces the custom resources in the catalog.
-    pub fn serve_custom(&self, resources: Vec<Arc<Resource>>) {
+    pub(crate) fn serve_custom(&self, resources: Vec<Arc<Resource>>) {
         let mut catalog = self.catalog.write();
         let built_in: Vec<Arc<Resource>> =
             catalog.resources().iter().filter(|it| it.built_in.is_some()).cloned().collect();
@@ -145,16 +145,16 @@ impl Registry {
         self.changed.send_replace(());
     }
 
-    pub fn catalog_changed(&self) -> tokio::sync::watch::Receiver<()> {
+    pub(crate) fn catalog_changed(&self) -> tokio::sync::watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    pub fn set_extension_servers(&self, remotes: Vec<Arc<ExtensionServer>>) {
+    pub(crate) fn set_extension_servers(&self, remotes: Vec<Arc<ExtensionServer>>) {
         *self.remotes.write() = remotes.into();
     }
 
     /// The aggregated API servers.
-    pub fn extension_servers(&self) -> Arc<[Arc<ExtensionServer>]> {
+    pub(crate) fn extension_servers(&self) -> Arc<[Arc<ExtensionServer>]> {
         self.remotes.read().clone()
     }
 
@@ -169,7 +169,7 @@ impl Registry {
     }
 
     /// The storage for one resource. Values are written and returned in that resource's version.
-    pub fn storage_for(&self, resource: &Resource) -> Storage {
+    pub(crate) fn storage_for(&self, resource: &Resource) -> Storage {
         let conversion = resource.custom.as_ref().and_then(|custom| custom.conversion.clone());
         let prefix = resource.stored.as_ref().map(|stored| &*stored.prefix);
         self.storage.scoped(prefix, conversion.map(|conversion| conversion as _))
@@ -242,7 +242,7 @@ impl Resource {
     }
 
     /// Appends a stored value as a protobuf list item. Returns false if the value must be decoded first.
-    pub fn transcode_item(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn transcode_item(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
         if self.built_in.is_none() || !stored.value.starts_with(&self.head) {
             return false;
         }

@@ -86,12 +86,12 @@ impl SelectionPredicate {
 
     /// Whether an item from this selection's cursor matches. One that cannot be read does, so that it does not look
     /// deleted.
-    pub fn matches_stored(&self, stored: &Stored) -> bool {
+    pub(crate) fn matches_stored(&self, stored: &Stored) -> bool {
         self.is_everything() || self.projection.read(&stored.value).is_none_or(|part| self.matches(&part))
     }
 
     /// The filter of a watch of the selected objects under `prefix`.
-    pub fn into_filter(self, resource: &Resource, prefix: String) -> WatchFilter {
+    pub(crate) fn into_filter(self, resource: &Resource, prefix: String) -> WatchFilter {
         let is_one_term = self.labels.is_everything() && self.fields.terms().len() == 1;
         match self.only_name(resource, &prefix).filter(|_| is_one_term) {
             Some(name) => WatchFilter::Key([prefix.as_str(), name].concat().into()),
@@ -117,7 +117,7 @@ impl SelectionPredicate {
     }
 
     /// The name, if the selector leaves only one key under `prefix`.
-    pub fn only_name(&self, resource: &Resource, prefix: &str) -> Option<&str> {
+    pub(crate) fn only_name(&self, resource: &Resource, prefix: &str) -> Option<&str> {
         let is_single_scope = !resource.namespaced || prefix != resource.prefix("");
         self.exact("metadata.name").filter(|name| is_single_scope && !name.contains('/'))
     }

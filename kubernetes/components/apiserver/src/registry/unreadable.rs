@@ -42,7 +42,7 @@ pub enum Salvaged {
 
 impl Resource {
     /// Like [`decode`](Self::decode), but a field of the wrong type is an error too.
-    pub fn decode_checked(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
+    pub(crate) fn decode_checked(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         self.checked(self.decode(value, revision)?)
     }
 
@@ -55,7 +55,7 @@ impl Resource {
     }
 
     /// Like [`decode`](Self::decode), for a response: what is nested too deeply is left out.
-    pub fn decode_or_cut(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
+    pub(crate) fn decode_or_cut(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         self.decode(value, revision).or_else(|status| self.decode(&cut_json(value), revision).map_err(|_| status))
     }
 

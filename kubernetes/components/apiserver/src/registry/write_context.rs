@@ -163,13 +163,13 @@ impl WriteContext<'_> {
     }
 
     /// Runs admission for the creation of an object that is not stored, such as an Eviction or a Binding.
-    pub async fn admit_create(&self, object: Object) -> Result<Object, Status> {
+    pub(crate) async fn admit_create(&self, object: Object) -> Result<Object, Status> {
         let object = self.mutate(Operation::Create, object, None).await?;
         self.validate(Operation::Create, object, None).await
     }
 
     /// Runs admission for the update of a subresource with its own kind, such as Scale.
-    pub async fn admit_update(&self, object: Object, old: &Arc<Object>) -> Result<Object, Status> {
+    pub(crate) async fn admit_update(&self, object: Object, old: &Arc<Object>) -> Result<Object, Status> {
         let object = self.mutate(Operation::Update, object, Some(old)).await?;
         self.validate(Operation::Update, object, Some(old)).await
     }

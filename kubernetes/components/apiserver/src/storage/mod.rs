@@ -43,13 +43,13 @@ pub(crate) use self::{
 };
 pub use self::{
     cursor::Cursor,
-    errors::{expired, failure, too_large, too_new},
+    errors::{expired, failure, too_large},
     fence::Fence,
     packed::{Packed, Packer},
-    projection::Projection,
     watcher::Watcher,
 };
 use self::{encryption::Encryption, landmarks::Landmarks, last_written::LastWritten};
+pub(crate) use self::{errors::too_new, projection::Projection};
 use crate::{api::Status, budget, metrics::steps};
 
 /// The maximum number of keys per range request. Longer lists take several requests at one revision.
@@ -172,7 +172,7 @@ impl Storage {
 
     /// Gives a built-in resource (`group/plural`) its own store. `None` if the resource is unknown, or is one of those
     /// for Service allocation, which must share a store.
-    pub fn with_override(mut self, resource: &str, client: Client) -> Option<Storage> {
+    pub(crate) fn with_override(mut self, resource: &str, client: Client) -> Option<Storage> {
         let wanted = resource
             .split_once('/')
             .filter(|(_, plural)| !["services", "servicecidrs", "ipaddresses"].contains(plural))?;
@@ -477,7 +477,7 @@ impl Storage {
     }
 
     /// The store's revision, read with the given consistency.
-    pub async fn revision_at(&self, at: At) -> Result<i64, Status> {
+    pub(crate) async fn revision_at(&self, at: At) -> Result<i64, Status> {
         let response = self.client.get(read(Get::key(self.key("")).count_only(), at)).await.map_err(failure)?;
         Ok(revision(response.header))
     }

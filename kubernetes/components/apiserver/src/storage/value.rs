@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Value};
 
 /// Protobuf values start with `k8s`, and encrypted values with `k8s:enc:`.
-pub fn is_json(value: &[u8]) -> bool {
+pub(crate) fn is_json(value: &[u8]) -> bool {
     value.first() == Some(&b'{')
 }
 
@@ -115,7 +115,7 @@ pub enum Form {
 }
 
 /// Appends a stored value with its resource version. Returns false and appends nothing if it is not JSON.
-pub fn copy_out(out: &mut Vec<u8>, value: &[u8], revision: i64, form: Form) -> bool {
+pub(crate) fn copy_out(out: &mut Vec<u8>, value: &[u8], revision: i64, form: Form) -> bool {
     if !is_json(value) {
         return false;
     }

@@ -33,7 +33,7 @@ pub struct Peer {
 
 impl Peer {
     /// Reads a webhook's `clientConfig`, which has a URL or a Service reference.
-    pub fn of_webhook(client: &Value) -> Peer {
+    pub(crate) fn of_webhook(client: &Value) -> Peer {
         let url = match client.get("service").filter(|service| service.is_object()) {
             None => client.text("/url").to_owned(),
             Some(service) => {

@@ -99,7 +99,7 @@ impl Plan {
         Self::default()
     }
 
-    pub fn enqueuing(keys: Vec<Key>) -> Self {
+    pub(crate) fn enqueuing(keys: Vec<Key>) -> Self {
         Self { enqueue: keys, ..Self::default() }
     }
 
@@ -113,7 +113,7 @@ impl Plan {
     }
 
     /// Adds a step that also runs if an earlier one failed.
-    pub fn regardless(&mut self, step: Step) {
+    pub(crate) fn regardless(&mut self, step: Step) {
         self.steps = vec![Step::Try(std::mem::take(&mut self.steps)), step];
     }
 
@@ -122,7 +122,7 @@ impl Plan {
     }
 
     /// The shortest delay wins.
-    pub fn requeue_after(&mut self, delay: Duration) {
+    pub(crate) fn requeue_after(&mut self, delay: Duration) {
         self.requeue_after = Some(self.requeue_after.map_or(delay, |earlier| earlier.min(delay)));
     }
 

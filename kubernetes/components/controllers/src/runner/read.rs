@@ -93,7 +93,7 @@ impl Read<Value> {
 }
 
 impl Read<Vec<Value>> {
-    pub fn json_list(resource: &Resource, namespace: &str) -> Self {
+    pub(crate) fn json_list(resource: &Resource, namespace: &str) -> Self {
         let resource = resource.clone();
         let selection = Selection::all().namespace(namespace);
         Self::new(
@@ -114,7 +114,7 @@ impl Read<PartialObjectMetadata> {
 
 impl Read<Vec<PartialObjectMetadata>> {
     /// The objects have only what [`Client::list_names`] keeps.
-    pub fn metadata_list(resource: &Resource, namespace: &str) -> Self {
+    pub(crate) fn metadata_list(resource: &Resource, namespace: &str) -> Self {
         let resource = resource.clone();
         let selection = Selection::all().namespace(namespace);
         Self::new(resource.path(namespace, ""), |client| async move { client.list_names(&resource, &selection).await })

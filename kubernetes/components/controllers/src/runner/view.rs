@@ -47,12 +47,12 @@ impl View {
         }
     }
 
-    pub fn cost(&self) -> usize {
+    pub(crate) fn cost(&self) -> usize {
         self.cost.get()
     }
 
     /// Counts other work that grows with the cluster, in objects read from a cache.
-    pub fn add_cost(&self, objects: usize) {
+    pub(crate) fn add_cost(&self, objects: usize) {
         self.cost.set(self.cost.get().saturating_add(objects));
     }
 
@@ -125,7 +125,7 @@ impl View {
     }
 
     /// The length of [`View::by_index`], in constant time.
-    pub fn count_by_index<K: BuiltIn>(&self, index: fn(&K) -> Vec<Str>, value: &str) -> usize {
+    pub(crate) fn count_by_index<K: BuiltIn>(&self, index: fn(&K) -> Vec<Str>, value: &str) -> usize {
         match &self.source {
             Source::Informers(informers) => typed(informers).count_by_index(index, value),
             #[cfg(test)]
@@ -141,17 +141,17 @@ impl View {
     }
 
     /// The objects of a namespace that have no controller.
-    pub fn orphans<K: BuiltIn>(&self, namespace: &str) -> Vec<Arc<K>> {
+    pub(crate) fn orphans<K: BuiltIn>(&self, namespace: &str) -> Vec<Arc<K>> {
         self.by_index(by_controller::<K>, &orphans_of(namespace))
     }
 
     /// The length of [`View::orphans`], in constant time.
-    pub fn count_orphans<K: BuiltIn>(&self, namespace: &str) -> usize {
+    pub(crate) fn count_orphans<K: BuiltIn>(&self, namespace: &str) -> usize {
         self.count_by_index(by_controller::<K>, &orphans_of(namespace))
     }
 
     /// Like [`View::list`], for a resource that is known only at run time.
-    pub fn list_metadata(&self, resource: &Resource, namespace: &str) -> Vec<Arc<dyn ApiObject>> {
+    pub(crate) fn list_metadata(&self, resource: &Resource, namespace: &str) -> Vec<Arc<dyn ApiObject>> {
         self.counted(match &self.source {
             Source::Informers(informers) => erased(informers, resource).list(namespace),
             #[cfg(test)]
@@ -176,7 +176,7 @@ impl View {
     }
 
     /// Like [`View::read`] for many reads, which the runner sends concurrently.
-    pub fn read_all<T: Send + Sync + 'static>(&self, reads: Vec<Read<T>>) -> Result<Vec<Response<T>>, Stop> {
+    pub(crate) fn read_all<T: Send + Sync + 'static>(&self, reads: Vec<Read<T>>) -> Result<Vec<Response<T>>, Stop> {
         let mut responses = Vec::new();
         let mut pending = Vec::new();
         for read in reads {
@@ -189,7 +189,7 @@ impl View {
     }
 
     /// Reads an object from the API server. Any error but NotFound retries the key.
-    pub fn get_live<K: BuiltIn>(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, Stop> {
+    pub(crate) fn get_live<K: BuiltIn>(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, Stop> {
         match self.read(Read::object(namespace, name))? {
             Err(error) if error.is_not_found() => Ok(None),
             response => Ok(Some(response?)),
@@ -197,7 +197,7 @@ impl View {
     }
 
     /// Lists objects from the API server. An error retries the key.
-    pub fn list_live<K: BuiltIn>(&self, namespace: &str) -> Result<Arc<Vec<K>>, Stop> {
+    pub(crate) fn list_live<K: BuiltIn>(&self, namespace: &str) -> Result<Arc<Vec<K>>, Stop> {
         let objects = self.read(Read::list(namespace))??;
         self.add_cost(objects.len() * LIVE_OBJECT_COST);
         Ok(objects)
@@ -241,7 +241,7 @@ impl View {
         self
     }
 
-    pub fn with_response<T: Send + Sync + 'static>(
+    pub(crate) fn with_response<T: Send + Sync + 'static>(
         mut self,
         read: Read<T>,
         response: Result<T, api_client::Error>,

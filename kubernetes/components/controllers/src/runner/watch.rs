@@ -39,7 +39,7 @@ impl Watch {
     }
 
     /// Makes a kind readable without queueing anything.
-    pub fn cache_only<K: BuiltIn>() -> Self {
+    pub(crate) fn cache_only<K: BuiltIn>() -> Self {
         Self {
             resource: Resource::of::<K>(),
             start_typed: Some(Handle::typed::<K>),
@@ -55,7 +55,7 @@ impl Watch {
     }
 
     /// Queues the namespace of each object that has this name.
-    pub fn namespaces_of<K: BuiltIn>(name: &'static str) -> Self {
+    pub(crate) fn namespaces_of<K: BuiltIn>(name: &'static str) -> Self {
         Self::new(move |delta: &Delta<K>, _| {
             let object = delta.object();
             if object.name() == name { vec![Key::new("", object.namespace())] } else { Vec::new() }
@@ -69,7 +69,7 @@ impl Watch {
 
     /// Limits a typed watch, and the controller's view of its kind, to a selection. The other objects are then not
     /// cached on behalf of this controller.
-    pub fn with_selection(self, selection: Selection) -> Self {
+    pub(crate) fn with_selection(self, selection: Selection) -> Self {
         assert!(self.start_typed.is_some(), "only a typed watch can have a selection");
         Self { selection: Some(selection), ..self }
     }
@@ -93,7 +93,7 @@ impl Watch {
 #[cfg(test)]
 impl Watch {
     /// The keys that a controller with these watches queues for a change.
-    pub fn keys_for<K: BuiltIn>(watches: &[Self], old: Option<&K>, new: Option<&K>, view: &View) -> Vec<Key> {
+    pub(crate) fn keys_for<K: BuiltIn>(watches: &[Self], old: Option<&K>, new: Option<&K>, view: &View) -> Vec<Key> {
         let erase = |object: &K| std::sync::Arc::new(object.clone()) as std::sync::Arc<dyn ApiObject>;
         let delta = Delta { old: old.map(erase), new: new.map(erase) };
         let of_kind = watches.iter().filter(|watch| watch.resource == Resource::of::<K>());

@@ -78,7 +78,7 @@ impl Write {
     }
 
     /// Like [`Write::patch`], for any resource.
-    pub fn patch_of(resource: &Resource, object: &dyn ApiObject, patch: Patch) -> Self {
+    pub(crate) fn patch_of(resource: &Resource, object: &dyn ApiObject, patch: Patch) -> Self {
         let action = Action::Patch { subresource: "", patch: patch.with_uid(object.uid()) };
         Self::new(resource, Key::from_object(object), action)
     }
@@ -94,22 +94,22 @@ impl Write {
         Self::delete_with(object, DeleteOptions::default())
     }
 
-    pub fn delete_with<K: BuiltIn>(object: &K, options: DeleteOptions) -> Self {
+    pub(crate) fn delete_with<K: BuiltIn>(object: &K, options: DeleteOptions) -> Self {
         Self::delete_of(&Resource::of::<K>(), object, options)
     }
 
     /// Like [`Write::delete_with`], for any resource.
-    pub fn delete_of(resource: &Resource, object: &dyn ApiObject, options: DeleteOptions) -> Self {
+    pub(crate) fn delete_of(resource: &Resource, object: &dyn ApiObject, options: DeleteOptions) -> Self {
         let options = DeleteOptions { uid: Some(object.uid().to_owned()), ..options };
         Self::new(resource, Key::from_object(object), Action::Delete(options))
     }
 
-    pub fn on_success(mut self, event: Event) -> Self {
+    pub(crate) fn on_success(mut self, event: Event) -> Self {
         self.on_success.push(event);
         self
     }
 
-    pub fn on_failure(mut self, event: Event) -> Self {
+    pub(crate) fn on_failure(mut self, event: Event) -> Self {
         self.on_failure = Some(event);
         self
     }

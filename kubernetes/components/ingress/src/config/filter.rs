@@ -71,7 +71,7 @@ pub enum Filter {
 
 impl Filter {
     /// Whether it keeps some clients out.
-    pub fn restricts(&self) -> bool {
+    pub(crate) fn restricts(&self) -> bool {
         match self {
             Self::Addresses { .. }
             | Self::ClientCertificate(_)

@@ -39,7 +39,7 @@ pub enum Then {
 
 impl Script {
     /// Returns all steps, including those inside an `if`.
-    pub fn all_steps(&self) -> impl Iterator<Item = &Step> {
+    pub(crate) fn all_steps(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().flat_map(|step| {
             let inner = if let Step::If { steps, .. } = step { &steps[..] } else { &[] };
             [step].into_iter().chain(inner)

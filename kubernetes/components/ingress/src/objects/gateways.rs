@@ -68,7 +68,7 @@ impl Gateways {
     }
 
     /// The whole objects of each kind that is loaded.
-    pub fn caches(&self) -> Vec<(Kind, Resource, Arc<Cache>)> {
+    pub(crate) fn caches(&self) -> Vec<(Kind, Resource, Arc<Cache>)> {
         let loaded = self.kinds.iter().filter(|(_, running)| running.changes.is_some());
         loaded.map(|(kind, running)| (*kind, running.resource.clone(), running.cache.clone())).collect()
     }

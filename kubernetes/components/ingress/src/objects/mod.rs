@@ -119,12 +119,12 @@ impl<K: Cached + ?Sized> Watched<K> {
     }
 
     /// Waits for a change of an object that is or was relevant.
-    pub async fn changed_where(&mut self, is_relevant: impl Fn(&K) -> bool) {
+    pub(crate) async fn changed_where(&mut self, is_relevant: impl Fn(&K) -> bool) {
         while !self.changes().await.iter().flat_map(Delta::states).any(&is_relevant) {}
     }
 
     /// Waits for a change other than an update that leaves the object the same.
-    pub async fn changed_unless(&mut self, is_same: impl Fn(&K, &K) -> bool) {
+    pub(crate) async fn changed_unless(&mut self, is_same: impl Fn(&K, &K) -> bool) {
         let matters = |delta: &Delta<K>| !matches!(delta.states().collect::<Vec<_>>()[..], [a, b] if is_same(a, b));
         while !self.changes().await.iter().any(matters) {}
     }

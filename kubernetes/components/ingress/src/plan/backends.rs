@@ -90,7 +90,7 @@ impl Wanted {
         }
     }
 
-    pub fn service_key(&self) -> Option<&Key> {
+    pub(crate) fn service_key(&self) -> Option<&Key> {
         match &self.destination {
             Destination::Service(key, _) => Some(key),
             Destination::External(..) => None,

@@ -81,7 +81,7 @@ impl Input<'_> {
     }
 
     /// Whether load balancers get addresses of their own, from the pool or a cloud.
-    pub fn has_balancer_addresses(&self) -> bool {
+    pub(crate) fn has_balancer_addresses(&self) -> bool {
         let pool = || self.lookup.config_map(&Key::new(settings::NAMESPACE, POOL));
         self.has_cloud
             || pool().is_some_and(|pool| pool.data.get_str("addresses").is_some_and(|it| !it.trim().is_empty()))

@@ -170,18 +170,18 @@ impl Owners {
     }
 
     /// The hosts that an Ingress of their owner names. No Gateway serves them.
-    pub fn ingress_hosts(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn ingress_hosts(&self) -> impl Iterator<Item = &str> {
         let hosts = self.hosts.iter().filter(|(host, owner)| owner.has_ingress && *host != DEFAULT_CERTIFICATE);
         hosts.map(|(host, _)| host.as_str())
     }
 
     /// Those of [`Self::ingress_hosts`] that are only kept for a Gateway.
-    pub fn kept_hosts(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn kept_hosts(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().filter(|(_, owner)| owner.has_stand_in).map(|(host, _)| host.as_str())
     }
 
     /// Whether the host is one of [`Self::ingress_hosts`].
-    pub fn has_ingress(&self, host: &str) -> bool {
+    pub(crate) fn has_ingress(&self, host: &str) -> bool {
         self.hosts.get(host).is_some_and(|owner| owner.has_ingress)
     }
 
@@ -195,7 +195,7 @@ impl Owners {
     }
 
     /// Whether the namespace's Ingresses may set what holds for the whole host, such as its certificate.
-    pub fn controls(&self, namespace: &str, host: &str) -> bool {
+    pub(crate) fn controls(&self, namespace: &str, host: &str) -> bool {
         self.of(host) == Some(namespace) || (self.are_shared && self.has_ingress(host))
     }
 
@@ -205,7 +205,7 @@ impl Owners {
     }
 
     /// Like [`Self::check`], but only [`SHARED_WITH`] admits another namespace.
-    pub fn check_isolated(&self, namespace: &str, host: &str) -> Result<(), String> {
+    pub(crate) fn check_isolated(&self, namespace: &str, host: &str) -> Result<(), String> {
         let Some((taken, owner)) = self.covering(host) else { return Ok(()) };
         if owner.namespace == namespace || owner.guests.iter().any(|guests| is_listed(guests, namespace)) {
             return Ok(());

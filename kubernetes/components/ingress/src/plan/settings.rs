@@ -64,7 +64,7 @@ impl Settings {
     }
 
     /// Returns the Service that a name such as `auth.tools.svc.cluster.local` stands for.
-    pub fn service_of(&self, host: &str) -> Option<Key> {
+    pub(crate) fn service_of(&self, host: &str) -> Option<Key> {
         let is_internal = |domain: &str| {
             domain.rsplit('.').next() == Some("local") || domain == self.cluster_domain.trim_end_matches('.')
         };

@@ -81,7 +81,7 @@ impl Listeners {
     }
 
     /// Opens those of the missing ports that are free. The feed reports the others.
-    pub fn open_missing(&mut self) -> io::Result<()> {
+    pub(crate) fn open_missing(&mut self) -> io::Result<()> {
         (&self.wanted - &self.ports()).into_iter().flat_map(listen).try_for_each(|listener| self.add(listener))
     }
 
@@ -89,7 +89,7 @@ impl Listeners {
         self.open.keys().copied().collect()
     }
 
-    pub fn descriptor(&self, port: u16) -> Option<RawFd> {
+    pub(crate) fn descriptor(&self, port: u16) -> Option<RawFd> {
         Some(self.open.get(&port)?.0.as_raw_fd())
     }
 

@@ -52,7 +52,7 @@ impl Counters {
     }
 
     /// The counters for requests that match no route.
-    pub fn unrouted() -> &'static Self {
+    pub(crate) fn unrouted() -> &'static Self {
         static UNROUTED: LazyLock<Arc<Counters>> = LazyLock::new(|| Counters::of(&Source::default()));
         &UNROUTED
     }

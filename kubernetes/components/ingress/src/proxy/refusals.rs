@@ -92,7 +92,7 @@ impl Refusals {
     }
 
     /// Adds the error of a handshake if it is about the peer's certificate.
-    pub fn add_handshake_error(&self, peer: Peer, error: &io::Error) {
+    pub(crate) fn add_handshake_error(&self, peer: Peer, error: &io::Error) {
         if let Some(
             reason @ (Error::InvalidCertificate(_)
             | Error::InvalidCertRevocationList(_)
@@ -109,7 +109,7 @@ impl Refusals {
     }
 
     #[cfg(test)]
-    pub fn take_all(&self) -> Vec<Refusal> {
+    pub(crate) fn take_all(&self) -> Vec<Refusal> {
         let mut receiver = self.receiver.try_lock().unwrap();
         std::iter::from_fn(|| receiver.try_recv().ok()).collect()
     }

@@ -197,7 +197,7 @@ impl BackendSocket {
     }
 
     /// The receiver ends when the reader has got data and comes back for more, or has dropped the socket.
-    pub fn first_data_processed(&mut self) -> oneshot::Receiver<()> {
+    pub(crate) fn first_data_processed(&mut self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.processed = Some(sender);
         receiver

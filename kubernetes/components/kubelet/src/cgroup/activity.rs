@@ -69,7 +69,7 @@ impl Cgroups {
     }
 
     /// Returns `None` if the cgroup has never run under a CPU limit.
-    pub fn throttling(&self, path: &str) -> Option<Throttling> {
+    pub(crate) fn throttling(&self, path: &str) -> Option<Throttling> {
         let stat = self.read("cpu", path, "cpu.stat");
         let throttled_nanoseconds = if self.unified {
             field(&stat, "throttled_usec").saturating_mul(1000)
@@ -85,7 +85,7 @@ impl Cgroups {
     }
 
     /// The I/O of the cgroup and its descendants, by the device's `major:minor`.
-    pub fn block_io(&self, path: &str) -> BTreeMap<String, BlockIo> {
+    pub(crate) fn block_io(&self, path: &str) -> BTreeMap<String, BlockIo> {
         let mut devices = BTreeMap::<String, BlockIo>::new();
         let mut add = |device: &str, key: &str, value: &str| {
             let counter: fn(&mut BlockIo) -> &mut u64 = match key {

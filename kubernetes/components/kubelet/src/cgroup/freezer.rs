@@ -74,7 +74,7 @@ pub struct Frozen {
 impl Frozen {
     /// Whether anyone else has thawed a pod. The state of the processes does not tell: it is incomplete for a moment
     /// whenever the runtime moves one in, as for `kubectl exec`.
-    pub fn is_lifted(&self) -> io::Result<bool> {
+    pub(crate) fn is_lifted(&self) -> io::Result<bool> {
         let Interface { control, thaw, .. } = self.interface;
         self.cgroups.iter().try_fold(false, |any, cgroup| Ok(any || Interface::has_line(cgroup, control, thaw)?))
     }
@@ -126,7 +126,7 @@ impl Cgroups {
     }
 
     /// Thaws the pods that an earlier process has left frozen.
-    pub fn thaw_all(&self) {
+    pub(crate) fn thaw_all(&self) {
         let interface = self.freezer();
         for cgroup in self.freezable_pods() {
             if Interface::has_line(&cgroup, interface.control, interface.thaw).is_ok_and(|is_thawed| !is_thawed) {

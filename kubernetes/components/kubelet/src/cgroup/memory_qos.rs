@@ -12,7 +12,7 @@ use crate::spec::{
 };
 
 impl Cgroups {
-    pub fn with_memory_qos(self, memory_qos: MemoryQos) -> Self {
+    pub(crate) fn with_memory_qos(self, memory_qos: MemoryQos) -> Self {
         if self.unified {
             return Self { memory_qos, ..self };
         }
@@ -23,12 +23,12 @@ impl Cgroups {
     }
 
     /// The settings that are in force on this machine.
-    pub fn memory_qos(&self) -> MemoryQos {
+    pub(crate) fn memory_qos(&self) -> MemoryQos {
         self.memory_qos
     }
 
     /// The settings of the pod's cgroup that follow from its spec.
-    pub fn pod_limits(&self, pod: &Pod) -> Limits {
+    pub(crate) fn pod_limits(&self, pod: &Pod) -> Limits {
         let MemoryBounds { min, low, high } = self.memory_qos.of_pod(pod);
         Limits {
             memory_min: Some(min),

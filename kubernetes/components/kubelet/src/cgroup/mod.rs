@@ -80,7 +80,7 @@ impl Cgroups {
     }
 
     /// Without it no memory limit is enforced. Raspberry Pi OS turns it off by default.
-    pub fn has_memory_controller(&self) -> bool {
+    pub(crate) fn has_memory_controller(&self) -> bool {
         if !self.unified {
             return self.root.join("memory").try_exists().unwrap_or(true);
         }
@@ -90,12 +90,12 @@ impl Cgroups {
     }
 
     /// With false, pods' CPU limits are not enforced.
-    pub fn with_cpu_quota(self, cpu_quota: bool) -> Self {
+    pub(crate) fn with_cpu_quota(self, cpu_quota: bool) -> Self {
         Self { cpu_quota, ..self }
     }
 
     /// With true, a pod that has CPUs of its own gets no quota, which could only throttle it.
-    pub fn with_exclusive_cpus(self, exclusive_cpus: bool) -> Self {
+    pub(crate) fn with_exclusive_cpus(self, exclusive_cpus: bool) -> Self {
         Self { exclusive_cpus, ..self }
     }
 
@@ -130,7 +130,7 @@ impl Cgroups {
     }
 
     /// The pod's cgroup in the form that the runtime takes as `cgroup_parent`.
-    pub fn cgroup_parent(&self, pod: &Pod) -> String {
+    pub(crate) fn cgroup_parent(&self, pod: &Pod) -> String {
         let path = self.pod_path(pod);
         if self.systemd.is_some() { path.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{path}") }
     }
@@ -168,7 +168,7 @@ impl Cgroups {
 
     /// Gives the Burstable class the CPU shares for its pods' requests, which weighs it against the Guaranteed pods.
     /// It and `kubepods` also cover the memory protection of their pods, which has no effect otherwise.
-    pub fn update_qos(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+    pub(crate) fn update_qos(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
         let burstable = pods.iter().filter(|pod| !pod.is_terminal() && pod.qos_class() == PodQOSClass::Burstable);
         let burstable_cpu = burstable.map(|pod| resources::pod_request(pod, "cpu")).fold(0, i64::saturating_add);
         let shares = Some(resources::shares(burstable_cpu));
@@ -177,12 +177,12 @@ impl Cgroups {
         self.protect_kubepods(protected)
     }
 
-    pub fn set_pod(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
+    pub(crate) fn set_pod(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
         self.set_limits(pod, &Limits { processes, ..self.pod_limits(pod) })?;
         self.limit_huge_pages(pod, &hardware::huge_pages::limited_sizes())
     }
 
-    pub fn set_limits(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
+    pub(crate) fn set_limits(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
         self.set(&self.pod_path(pod), &self.without_needless_quota(pod, *limits))
     }
 
@@ -262,7 +262,7 @@ impl Cgroups {
     }
 
     /// Removes the pod's cgroup and those below it. There must be no process left in them.
-    pub fn remove_pod(&self, pod: &Pod) -> io::Result<()> {
+    pub(crate) fn remove_pod(&self, pod: &Pod) -> io::Result<()> {
         let began = Instant::now();
         blocking(|| self.possible_paths(pod.uid()).iter().try_for_each(|path| self.remove(path)))?;
         OPERATIONS.cgroup("destroy", began);

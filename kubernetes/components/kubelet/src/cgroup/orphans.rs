@@ -12,7 +12,7 @@ const KILL_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cgroups {
     /// The uids of the pods that have a cgroup in any hierarchy.
-    pub fn pod_uids(&self) -> HashSet<String> {
+    pub(crate) fn pod_uids(&self) -> HashSet<String> {
         let classes = [self.path(&[]), self.path(&["burstable"]), self.path(&["besteffort"])];
         let parents = self.hierarchies().into_iter().flat_map(|tree| classes.each_ref().map(|class| tree.join(class)));
         let uid = |cgroup: &Path| {
@@ -23,7 +23,7 @@ impl Cgroups {
     }
 
     /// Kills the processes in a pod's cgroup, and gives them a moment to exit.
-    pub async fn kill_pod(&self, uid: &str) {
+    pub(crate) async fn kill_pod(&self, uid: &str) {
         let paths = self.possible_paths(uid);
         for _ in 0..KILL_ROUNDS {
             let cgroups = self.hierarchies().into_iter().flat_map(|tree| paths.each_ref().map(|path| tree.join(path)));

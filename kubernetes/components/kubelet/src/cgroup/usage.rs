@@ -84,12 +84,12 @@ impl Cgroups {
     }
 
     /// The path of the cgroup of all pods.
-    pub fn pods_path(&self) -> String {
+    pub(crate) fn pods_path(&self) -> String {
         self.path(&[])
     }
 
     /// The working set of all pods together. It reads only two files, so it can be polled.
-    pub fn pods_working_set(&self) -> u64 {
+    pub(crate) fn pods_working_set(&self) -> u64 {
         let (directory, used, inactive) = if self.unified {
             (self.root.join(self.path(&[])), "memory.current", "inactive_file")
         } else {
@@ -111,7 +111,7 @@ impl Cgroups {
     }
 
     /// The first result that `inspect` has for a process in this cgroup or below it.
-    pub fn find_in_processes<T>(&self, path: &str, inspect: fn(u32) -> Option<T>) -> Option<T> {
+    pub(crate) fn find_in_processes<T>(&self, path: &str, inspect: fn(u32) -> Option<T>) -> Option<T> {
         let directory = if self.unified { self.root.join(path) } else { self.root.join("memory").join(path) };
         find_below(&directory, inspect)
     }

@@ -80,12 +80,12 @@ impl Plugin {
     }
 
     /// Whether the plugin issues credentials to this pod's service account, and not to the node.
-    pub fn uses_service_account(&self, pod: &Pod) -> bool {
+    pub(crate) fn uses_service_account(&self, pod: &Pod) -> bool {
         self.config.token_attributes.is_some() && !pod.spec.service_account_name.is_empty()
     }
 
     /// Credentials that every pod on the node may use.
-    pub async fn for_node(&self, repository: &str) -> Result<Logins, Error> {
+    pub(crate) async fn for_node(&self, repository: &str) -> Result<Logins, Error> {
         if self.config.token_attributes.as_ref().is_some_and(|token| token.require_service_account) {
             return Ok(Logins::new());
         }
@@ -94,7 +94,7 @@ impl Plugin {
 
     /// Credentials for the pod's service account, and that account's uid. There are none if it lacks a required
     /// annotation.
-    pub async fn for_pod(&self, client: &Client, pod: &Pod, repository: &str) -> Result<(Str, Logins), Error> {
+    pub(crate) async fn for_pod(&self, client: &Client, pod: &Pod, repository: &str) -> Result<(Str, Logins), Error> {
         let Some(token) = &self.config.token_attributes else { return Ok(Default::default()) };
         let accounts = client.api::<ServiceAccount>();
         let account = within_timeout(accounts.get(pod.namespace(), &pod.spec.service_account_name)).await?;

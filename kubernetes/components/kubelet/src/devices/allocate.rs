@@ -57,7 +57,7 @@ impl Devices {
     }
 
     /// Until the pod is released, new pods that lack something wait instead of being rejected.
-    pub fn expect_release(&self, uid: &str) {
+    pub(crate) fn expect_release(&self, uid: &str) {
         let mut state = self.state.lock();
         if state.pods.contains_key(uid) {
             state.stopping.insert(uid.to_owned());
@@ -74,7 +74,7 @@ impl Devices {
     }
 
     /// Releases what the checkpoints list for pods that no longer exist.
-    pub fn release_all_except(&self, uids: &HashSet<String>) {
+    pub(crate) fn release_all_except(&self, uids: &HashSet<String>) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.has_stale_pods) {
             state.pods.retain(|uid, _| uids.contains(uid));
@@ -83,7 +83,7 @@ impl Devices {
     }
 
     /// The shared CPUs may have changed since the container's configuration was built.
-    pub fn container_started(&self) {
+    pub(crate) fn container_started(&self) {
         if self.managers.cpu.is_some() {
             self.changed.send_replace(());
         }

@@ -19,7 +19,7 @@ pub struct ContainerEdits {
 
 impl ContainerEdits {
     /// Must come before the container's command is expanded, which may refer to these variables.
-    pub fn add_variables(&self, variables: &mut BTreeMap<String, String>) {
+    pub(crate) fn add_variables(&self, variables: &mut BTreeMap<String, String>) {
         for (name, value) in &self.envs {
             variables.entry(name.clone()).or_insert_with(|| value.clone());
         }

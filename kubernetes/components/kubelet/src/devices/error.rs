@@ -26,7 +26,7 @@ pub enum Error {
 
 impl Error {
     /// The reason and the message of a pod that is rejected with this error.
-    pub fn rejection(&self) -> (&'static str, String) {
+    pub(crate) fn rejection(&self) -> (&'static str, String) {
         match self {
             Self::Topology => ("TopologyAffinityError", self.to_string()),
             Self::Smt(_) => ("SMTAlignmentError", self.to_string()),

@@ -80,7 +80,7 @@ pub struct Managers {
 
 impl Managers {
     /// `memory` is the machine's capacity. The error says which setting does not fit the machine.
-    pub fn of_machine(options: &Options, memory: i64) -> Result<Self, String> {
+    pub(crate) fn of_machine(options: &Options, memory: i64) -> Result<Self, String> {
         let settings = ManagerOptions::of(&options.document).map_err(|error| error.to_string())?;
         if (&settings.cpu, &settings.reserved_memory, settings.topology.policy) == (&None, &None, TopologyPolicy::None)
         {
@@ -110,7 +110,7 @@ impl Managers {
     }
 
     /// The number of CPUs that the static CPU manager has, if it is on. The kubelet itself may be confined to fewer.
-    pub fn cpu_count(&self) -> Option<i64> {
+    pub(crate) fn cpu_count(&self) -> Option<i64> {
         self.cpu.as_ref()?.count().try_into().ok()
     }
 }
@@ -163,7 +163,7 @@ impl Devices {
     }
 
     /// Whether the socket at which plugins register exists.
-    pub fn has_socket(&self) -> bool {
+    pub(crate) fn has_socket(&self) -> bool {
         self.directory.join(SOCKET).exists()
     }
 

@@ -30,7 +30,7 @@ pub struct Pinning {
 
 impl Devices {
     /// Sets the capacity and the allocatable amount of each plugin's resource. Other extended resources stay.
-    pub fn set_capacity(&self, status: &mut NodeStatus) {
+    pub(crate) fn set_capacity(&self, status: &mut NodeStatus) {
         let quantity = |count: usize| count.to_string().parse::<Quantity>().expect("an integer is a quantity");
         let mut state = self.state.lock();
         let known = state.resources.len();
@@ -49,13 +49,13 @@ impl Devices {
     }
 
     /// Returns when the node's status should be written. The delay limits the writes that a flapping device causes.
-    pub async fn capacity_changed(&self) {
+    pub(crate) async fn capacity_changed(&self) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         self.capacity_changed.notified().await;
     }
 
     /// The node without the resources that device plugins or the pod's claims provide. Its status may lag behind them.
-    pub fn without_devices(&self, node: &Node, pod: &Pod) -> Node {
+    pub(crate) fn without_devices(&self, node: &Node, pod: &Pod) -> Node {
         let state = self.state.lock();
         let mut node = node.clone();
         for name in state.resources.keys().map(String::as_str).chain(exclusive::claimed_resources(pod)) {
@@ -96,7 +96,7 @@ impl Devices {
     }
 
     /// Why the pod cannot be resized to its spec, if a static manager handles a resource that changes.
-    pub fn refuses_resize(&self, allocated: &Pod, desired: &Pod) -> Option<String> {
+    pub(crate) fn refuses_resize(&self, allocated: &Pod, desired: &Pod) -> Option<String> {
         let changes = |resource| {
             let requests = |pod| spec::containers(pod).map(|(_, one)| amount(&one.resources.requests, resource));
             !requests(allocated).eq(requests(desired))
@@ -111,7 +111,7 @@ impl Devices {
     }
 
     /// What the container holds, for the pod resources API.
-    pub fn container_resources(&self, pod: &Pod, container: &str) -> ContainerResources {
+    pub(crate) fn container_resources(&self, pod: &Pod, container: &str) -> ContainerResources {
         let allocation = self.state.lock().allocation(pod.uid(), container).cloned().unwrap_or_default();
         let devices = allocation.devices.iter().flat_map(|(resource, assignment)| {
             assignment.devices.iter().flat_map(move |(id, nodes)| device_entries(resource, id, *nodes))
@@ -130,7 +130,7 @@ impl Devices {
     }
 
     /// What containers can get, whether it is free or not.
-    pub fn allocatable_resources(&self) -> AllocatableResourcesResponse {
+    pub(crate) fn allocatable_resources(&self) -> AllocatableResourcesResponse {
         let mut response = AllocatableResourcesResponse::default();
         for (name, resource) in &self.state.lock().resources {
             response.devices.extend(resource.healthy().flat_map(|(id, nodes)| device_entries(name, id, nodes)));

@@ -65,7 +65,7 @@ pub struct Resource {
 }
 
 impl Resource {
-    pub fn has_expired(&self) -> bool {
+    pub(crate) fn has_expired(&self) -> bool {
         self.absent_since.is_some_and(|since| since.elapsed() >= GRACE_PERIOD)
     }
 

@@ -38,7 +38,7 @@ impl ClaimManager {
     }
 
     /// The container's entries in `allocatedResourcesStatus`.
-    pub fn resource_statuses(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+    pub(crate) fn resource_statuses(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
         let status = |claim: ContainerClaim| {
             let mut resources = BTreeMap::new();
             for (driver, device) in claim.devices {
@@ -55,7 +55,7 @@ impl ClaimManager {
     }
 
     /// The container's claims for the pod resources API.
-    pub fn dynamic_resources(&self, pod: &Pod, container: &Container) -> Vec<DynamicResource> {
+    pub(crate) fn dynamic_resources(&self, pod: &Pod, container: &Container) -> Vec<DynamicResource> {
         let device = |(driver_name, device): (String, PreparedDevice)| ClaimResource {
             cdi_devices: device.cdi_devices.into_iter().map(|name| CdiDevice { name }).collect(),
             driver_name,

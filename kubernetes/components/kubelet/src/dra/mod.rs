@@ -94,7 +94,7 @@ impl ClaimManager {
     }
 
     /// The handler for plugins of the type `DRAPlugin`.
-    pub fn plugin_handler(&self) -> Arc<dyn plugins::Handler> {
+    pub(crate) fn plugin_handler(&self) -> Arc<dyn plugins::Handler> {
         Arc::new(self.drivers.clone())
     }
 
@@ -106,7 +106,7 @@ impl ClaimManager {
     }
 
     /// Whether the pod has claims that must be unprepared.
-    pub fn is_used_by(&self, pod_uid: &str) -> bool {
+    pub(crate) fn is_used_by(&self, pod_uid: &str) -> bool {
         !self.claims.of_pod(pod_uid).is_empty()
     }
 
@@ -134,7 +134,7 @@ impl ClaimManager {
 
     /// Ends the pod's use of its claims, and unprepares those that no other pod uses. It returns when that has succeeded,
     /// and reports each failed attempt.
-    pub async fn unprepare(&self, pod_uid: &str, report: impl Fn(Error)) {
+    pub(crate) async fn unprepare(&self, pod_uid: &str, report: impl Fn(Error)) {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while let Err(error) = self.try_unprepare(pod_uid).await {
             report(error);
@@ -143,7 +143,7 @@ impl ClaimManager {
     }
 
     /// Unprepares in the background for the pods that disappeared without a trace while the kubelet was down.
-    pub fn unprepare_orphans(self: &Arc<Self>, is_known: impl Fn(&str) -> bool) {
+    pub(crate) fn unprepare_orphans(self: &Arc<Self>, is_known: impl Fn(&str) -> bool) {
         for uid in self.claims.pods(|_| true).into_iter().filter(|uid| !is_known(uid)) {
             let manager = self.clone();
             host::task::spawn(self.stop.clone().run_until_cancelled_owned(async move {

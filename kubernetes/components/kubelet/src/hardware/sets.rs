@@ -50,7 +50,7 @@ impl NumaSet {
         self.0 == 0
     }
 
-    pub fn intersects(self, other: Self) -> bool {
+    pub(crate) fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 

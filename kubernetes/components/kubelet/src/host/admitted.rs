@@ -55,7 +55,11 @@ impl AdmittedPods {
 
     /// Queues the pod's resize until [`Self::end_resize`], and checks it beside the other pods. Those whose resizes
     /// rank higher and fit count with their new size, so the order in which workers ask does not matter.
-    pub fn admit_resize<E>(&self, pod: &Pod, check: impl Fn(&Pod, &[Arc<Pod>]) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn admit_resize<E>(
+        &self,
+        pod: &Pod,
+        check: impl Fn(&Pod, &[Arc<Pod>]) -> Result<(), E>,
+    ) -> Result<(), E> {
         let State { pods, resizes } = &mut *self.0.lock();
         let resize = Resize { desired: Arc::new(pod.clone()), is_accepted: false };
         let own = resizes.iter().position(|queued| queued.desired.uid() == pod.uid()).unwrap_or(resizes.len());
@@ -77,7 +81,7 @@ impl AdmittedPods {
     }
 
     /// Takes the pod's resize out of the queue. If it was there, returns the uids of the pods that should ask again.
-    pub fn end_resize(&self, uid: &str) -> Vec<Str> {
+    pub(crate) fn end_resize(&self, uid: &str) -> Vec<Str> {
         let resizes = &mut self.0.lock().resizes;
         let Some(own) = resizes.iter().position(|resize| resize.desired.uid() == uid) else { return Vec::new() };
         resizes.remove(own);

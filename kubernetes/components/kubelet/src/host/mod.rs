@@ -96,22 +96,29 @@ pub struct Host {
 
 impl Host {
     /// The uids of the pods that have a status, orphans included.
-    pub fn pod_uids(&self) -> Vec<String> {
+    pub(crate) fn pod_uids(&self) -> Vec<String> {
         self.status_cache.list().iter().map(|pod| pod.metadata.uid.to_string()).collect()
     }
 
-    pub fn downward_context(&self, pod_addresses: Vec<String>) -> downward_api::Context {
+    pub(crate) fn downward_context(&self, pod_addresses: Vec<String>) -> downward_api::Context {
         let node_addresses = self.node_addresses.clone();
         downward_api::Context { node_addresses, pod_addresses, allocatable: self.allocatable }
     }
 
     /// Records an event about one container of a pod.
-    pub fn container_event(&self, pod: &Pod, container: &str, kind: Kind, reason: &str, message: impl Into<String>) {
+    pub(crate) fn container_event(
+        &self,
+        pod: &Pod,
+        container: &str,
+        kind: Kind,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
         self.events.record_for(spec::container_reference(pod, container), kind, reason, message);
     }
 
     /// The node as last seen in the API or, before registration, with the labels and resources that it will have.
-    pub fn cached_node(&self) -> Arc<Node> {
+    pub(crate) fn cached_node(&self) -> Arc<Node> {
         self.node.borrow().clone().unwrap_or_else(|| {
             let mut node = Node { metadata: ObjectMeta::named("", &self.options.node_name), ..Node::default() };
             node.metadata.labels.extend(&self.options.node_labels);
@@ -132,19 +139,19 @@ impl Host {
     }
 
     /// Sets the CPU shares of the Burstable cgroup to the sum of its pods' requests (upstream's `UpdateQOSCgroups`).
-    pub fn update_qos_cgroups(&self) {
+    pub(crate) fn update_qos_cgroups(&self) {
         if let Err(error) = self.cgroups.update_qos(&self.status_cache.list()) {
             debug!(%error, "cannot update the CPU shares of the QoS cgroups");
         }
     }
 
     /// The file system on which the runtime keeps images and writable layers.
-    pub async fn image_disk(&self) -> Disk {
+    pub(crate) async fn image_disk(&self) -> Disk {
         disk(&self.image_directory().await).unwrap_or_default()
     }
 
     /// A directory on [`Self::image_disk`].
-    pub async fn image_directory(&self) -> PathBuf {
+    pub(crate) async fn image_directory(&self) -> PathBuf {
         let filesystems = self.runtime.image_filesystems().await.unwrap_or_default();
         let mut reported = filesystems.into_iter().filter_map(|usage| Some(PathBuf::from(usage.fs_id?.mountpoint)));
         reported.find(|path| disk(path).is_ok()).unwrap_or_else(|| self.options.root_dir.clone())

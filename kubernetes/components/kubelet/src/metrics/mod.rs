@@ -77,13 +77,13 @@ impl Metrics {
         })
     }
 
-    pub fn record_health_check(&self, name: &str, passed: bool) {
+    pub(crate) fn record_health_check(&self, name: &str, passed: bool) {
         self.health.with_label_values(&[name, "healthz"]).set(u8::from(passed).into());
         self.health_checks.with_label_values(&[name, "healthz", if passed { "success" } else { "error" }]).inc();
     }
 
     /// Records a probe. `passed` is `None` if the result is unknown.
-    pub fn record_probe(&self, pod: &Pod, container: &str, kind: &str, passed: Option<bool>, took: Duration) {
+    pub(crate) fn record_probe(&self, pod: &Pod, container: &str, kind: &str, passed: Option<bool>, took: Duration) {
         let result = match passed {
             Some(true) => SUCCESSFUL,
             Some(false) => FAILED,
@@ -96,7 +96,7 @@ impl Metrics {
     }
 
     /// Removes the series of a pod that is gone.
-    pub fn remove_pod(&self, pod: &Pod) {
+    pub(crate) fn remove_pod(&self, pod: &Pod) {
         let name = pod.name();
         let namespace = pod.namespace();
         for (_, container) in spec::containers(pod) {
@@ -110,16 +110,16 @@ impl Metrics {
         }
     }
 
-    pub fn record_pod_start(&self, took: Duration) {
+    pub(crate) fn record_pod_start(&self, took: Duration) {
         self.start_seconds.with_label_values::<&str>(&[]).observe(took.as_secs_f64());
     }
 
-    pub fn record_eviction(&self, signal: &str) {
+    pub(crate) fn record_eviction(&self, signal: &str) {
         self.evictions.with_label_values(&[signal]).inc();
     }
 
     /// Counts the containers that are terminated in the `new` status and were not in the `old` one.
-    pub fn record_terminations(&self, old: &PodStatus, new: &PodStatus) {
+    pub(crate) fn record_terminations(&self, old: &PodStatus, new: &PodStatus) {
         for (type_, old, new) in [
             ("container", &old.container_statuses, &new.container_statuses),
             ("init_container", &old.init_container_statuses, &new.init_container_statuses),

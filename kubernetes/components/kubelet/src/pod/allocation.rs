@@ -24,7 +24,7 @@ fn resizable_containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 }
 
 impl Allocation {
-    pub fn of_spec(pod: &Pod) -> Self {
+    pub(crate) fn of_spec(pod: &Pod) -> Self {
         Self {
             containers: resizable_containers(pod).map(|one| (one.name.clone(), one.resources.clone())).collect(),
             pod_level: pod.spec.resources.as_deref().cloned(),
@@ -53,7 +53,7 @@ impl Allocation {
     }
 
     /// Whether the pod's spec asks for other amounts.
-    pub fn differs_from(&self, pod: &Pod) -> bool {
+    pub(crate) fn differs_from(&self, pod: &Pod) -> bool {
         let none = ResourceRequirements::default();
         let pod_level = (self.pod_level.as_ref().unwrap_or(&none), pod.spec.resources.as_deref().unwrap_or(&none));
         let containers =
@@ -65,7 +65,7 @@ impl Allocation {
     }
 
     /// The pod with the allocated instead of the desired resources (upstream's `UpdatePodFromAllocation`).
-    pub fn apply_to(&self, pod: &Pod) -> Pod {
+    pub(crate) fn apply_to(&self, pod: &Pod) -> Pod {
         let mut pod = pod.clone();
         for container in pod.spec.containers.iter_mut().chain(&mut pod.spec.init_containers) {
             if let Some(resources) = self.containers.get(&container.name) {

@@ -88,7 +88,7 @@ impl Runtime {
     }
 
     /// Uses a separate socket for images, if there is one.
-    pub fn with_image_service(mut self, endpoint: Option<&str>) -> Result<Self, tonic::transport::Error> {
+    pub(crate) fn with_image_service(mut self, endpoint: Option<&str>) -> Result<Self, tonic::transport::Error> {
         if let Some(endpoint) = endpoint {
             self.images = ImageServiceClient::new(connect(endpoint)?).max_decoding_message_size(MAX_RESPONSE_SIZE);
         }
@@ -141,7 +141,7 @@ impl Runtime {
         Ok(runtime_call("list_podsandbox", self.runtime.clone().list_pod_sandbox(request)).await?.into_inner().items)
     }
 
-    pub async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus, Status> {
+    pub(crate) async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus, Status> {
         let request =
             with_default_timeout(cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false });
         let response =
@@ -149,7 +149,7 @@ impl Runtime {
         response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
-    pub async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> Result<String, Status> {
+    pub(crate) async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> Result<String, Status> {
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.to_owned() };
         let response = runtime_call(
             "run_podsandbox",
@@ -159,12 +159,12 @@ impl Runtime {
         Ok(response.into_inner().pod_sandbox_id)
     }
 
-    pub async fn stop_sandbox(&self, id: &str) -> Result<(), Status> {
+    pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() });
         runtime_call("stop_podsandbox", self.runtime.clone().stop_pod_sandbox(request)).await.map(drop)
     }
 
-    pub async fn remove_sandbox(&self, id: &str) -> Result<(), Status> {
+    pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() });
         runtime_call("remove_podsandbox", self.runtime.clone().remove_pod_sandbox(request)).await.map(drop)
     }
@@ -197,7 +197,7 @@ impl Runtime {
         response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
-    pub async fn create_container(
+    pub(crate) async fn create_container(
         &self,
         sandbox: &str,
         config: cri::ContainerConfig,
@@ -214,13 +214,13 @@ impl Runtime {
             .container_id)
     }
 
-    pub async fn start_container(&self, id: &str) -> Result<(), Status> {
+    pub(crate) async fn start_container(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::StartContainerRequest { container_id: id.to_owned() });
         runtime_call("start_container", self.runtime.clone().start_container(request)).await.map(drop)
     }
 
     /// Returns when the container has exited after its stop signal, or has been killed after `grace`.
-    pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Status> {
+    pub(crate) async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Status> {
         let timeout = whole_seconds(grace);
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout };
         let mut client = self.runtime.clone();
@@ -231,12 +231,12 @@ impl Runtime {
         }
     }
 
-    pub async fn remove_container(&self, id: &str) -> Result<(), Status> {
+    pub(crate) async fn remove_container(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemoveContainerRequest { container_id: id.to_owned() });
         runtime_call("remove_container", self.runtime.clone().remove_container(request)).await.map(drop)
     }
 
-    pub async fn update_resources(&self, id: &str, linux: cri::LinuxContainerResources) -> Result<(), Status> {
+    pub(crate) async fn update_resources(&self, id: &str, linux: cri::LinuxContainerResources) -> Result<(), Status> {
         let request = with_default_timeout(cri::UpdateContainerResourcesRequest {
             container_id: id.to_owned(),
             linux: Some(linux),
@@ -246,7 +246,7 @@ impl Runtime {
     }
 
     /// Tells the runtime of a pod's new size. Most runtimes do not implement this, and have no need to.
-    pub async fn update_sandbox_resources(
+    pub(crate) async fn update_sandbox_resources(
         &self,
         id: &str,
         resources: cri::LinuxContainerResources,
@@ -272,7 +272,7 @@ impl Runtime {
     }
 
     /// `ranges` has one range of each family, separated by a comma.
-    pub async fn update_pod_cidr(&self, ranges: &str) -> Result<(), Status> {
+    pub(crate) async fn update_pod_cidr(&self, ranges: &str) -> Result<(), Status> {
         let network_config = Some(cri::NetworkConfig { pod_cidr: ranges.to_owned() });
         let request = cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
         runtime_call("update_runtime_config", self.runtime.clone().update_runtime_config(with_default_timeout(request)))
@@ -281,7 +281,7 @@ impl Runtime {
     }
 
     /// As upstream, `limit` can only extend the default timeout.
-    pub async fn checkpoint_container(&self, id: &str, location: &str, limit: Duration) -> Result<(), Status> {
+    pub(crate) async fn checkpoint_container(&self, id: &str, location: &str, limit: Duration) -> Result<(), Status> {
         let limit = limit.max(CALL_TIMEOUT);
         let timeout = whole_seconds(limit);
         let request =
@@ -291,13 +291,13 @@ impl Runtime {
             .map(drop)
     }
 
-    pub async fn reopen_log(&self, id: &str) -> Result<(), Status> {
+    pub(crate) async fn reopen_log(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::ReopenContainerLogRequest { container_id: id.to_owned() });
         runtime_call("reopen_container_log", self.runtime.clone().reopen_container_log(request)).await.map(drop)
     }
 
     /// For probes and hooks. Each of the two outputs is cut off after [`MAX_OUTPUT`] bytes.
-    pub async fn exec_sync(
+    pub(crate) async fn exec_sync(
         &self,
         id: &str,
         command: Vec<String>,
@@ -306,7 +306,7 @@ impl Runtime {
         self.exec_sync_keeping(id, command, limit, MAX_OUTPUT).await
     }
 
-    pub async fn exec_sync_keeping(
+    pub(crate) async fn exec_sync_keeping(
         &self,
         id: &str,
         command: Vec<String>,
@@ -336,7 +336,7 @@ impl Runtime {
         Ok(runtime_call("attach", self.runtime.clone().attach(with_default_timeout(request))).await?.into_inner().url)
     }
 
-    pub async fn port_forward(&self, request: cri::PortForwardRequest) -> Result<String, Status> {
+    pub(crate) async fn port_forward(&self, request: cri::PortForwardRequest) -> Result<String, Status> {
         Ok(runtime_call("port_forward", self.runtime.clone().port_forward(with_default_timeout(request)))
             .await?
             .into_inner()
@@ -344,12 +344,12 @@ impl Runtime {
     }
 
     /// Of all containers, or at least of those of the pods with these uids.
-    pub async fn container_stats(&self, uids: Vec<String>) -> Result<Vec<cri::ContainerStats>, Status> {
+    pub(crate) async fn container_stats(&self, uids: Vec<String>) -> Result<Vec<cri::ContainerStats>, Status> {
         list_all(uids, |uid| self.list_stats(uid)).await
     }
 
     /// Of the containers of the pod with this uid, or of all.
-    pub async fn list_stats(&self, uid: Option<String>) -> Result<Vec<cri::ContainerStats>, Status> {
+    pub(crate) async fn list_stats(&self, uid: Option<String>) -> Result<Vec<cri::ContainerStats>, Status> {
         let filter =
             uid.map(|uid| cri::ContainerStatsFilter { label_selector: pod_selector(Some(&uid)), ..Default::default() });
         let request = with_default_timeout(cri::ListContainerStatsRequest { filter });
@@ -371,7 +371,7 @@ impl Runtime {
     }
 
     /// A pull has no timeout here, because the runtime cancels one that makes no progress.
-    pub async fn pull_image(
+    pub(crate) async fn pull_image(
         &self,
         name: &str,
         auth: Option<cri::AuthConfig>,
@@ -383,17 +383,17 @@ impl Runtime {
         Ok(runtime_call("pull_image", self.images.clone().pull_image(request)).await?.into_inner().image_ref)
     }
 
-    pub async fn remove_image(&self, name: &str) -> Result<(), Status> {
+    pub(crate) async fn remove_image(&self, name: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemoveImageRequest { image: Some(image_spec(name)) });
         runtime_call("remove_image", self.images.clone().remove_image(request)).await.map(drop)
     }
 
-    pub async fn image_filesystems(&self) -> Result<Vec<cri::FilesystemUsage>, Status> {
+    pub(crate) async fn image_filesystems(&self) -> Result<Vec<cri::FilesystemUsage>, Status> {
         Ok(self.filesystems().await?.image_filesystems)
     }
 
     /// Where the runtime keeps images and writable layers.
-    pub async fn filesystems(&self) -> Result<cri::ImageFsInfoResponse, Status> {
+    pub(crate) async fn filesystems(&self) -> Result<cri::ImageFsInfoResponse, Status> {
         let response = runtime_call(
             "image_fs_info",
             self.images.clone().image_fs_info(with_default_timeout(cri::ImageFsInfoRequest {})),

@@ -63,7 +63,7 @@ async fn states(runtime: &Runtime) -> Result<States, Status> {
 
 impl Runtime {
     /// Why the kubelet may not know what its containers do: the runtime lists nothing, or nobody takes the events.
-    pub fn pleg_error(&self) -> Option<&'static str> {
+    pub(crate) fn pleg_error(&self) -> Option<&'static str> {
         let is_stuck = self.relisted.lock().is_some_and(|relisted| relisted.elapsed() > HEALTH_THRESHOLD);
         is_stuck.then_some("PLEG is not healthy: no relist has succeeded for 3m0s")
     }

@@ -35,7 +35,7 @@ pub async fn runtime_settings(endpoint: &str) -> Result<RuntimeSettings, Error> 
 
 impl Runtime {
     /// Waits for the runtime, which may start at the same time as the kubelet.
-    pub async fn wait_until_up(&self, endpoint: &str) -> Result<(cri::VersionResponse, RuntimeSettings), Error> {
+    pub(crate) async fn wait_until_up(&self, endpoint: &str) -> Result<(cri::VersionResponse, RuntimeSettings), Error> {
         let mut attempts = 0_u32;
         let tracker = Tracker::new("container runtime");
         loop {
@@ -70,7 +70,7 @@ impl Runtime {
     }
 
     /// Whether the runtime injects CDI devices. One that does not ignores them without an error.
-    pub async fn has_cdi(&self) -> Result<bool, Status> {
+    pub(crate) async fn has_cdi(&self) -> Result<bool, Status> {
         let status = self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: true })).await?;
         Ok(has_cdi(&self.version().await?, &status.into_inner().info))
     }

@@ -29,7 +29,7 @@ fn namespaced<T>(message: T) -> Request<T> {
 impl Runtime {
     /// Returns the mounts of the view with this key. The view is created from `image` unless it exists, and stays until
     /// it is removed.
-    pub async fn view_image(&self, key: &str, image: &str) -> Result<Vec<Mount>, Status> {
+    pub(crate) async fn view_image(&self, key: &str, image: &str) -> Result<Vec<Mount>, Status> {
         let snapshotter = self.snapshotter().await?;
         let key = key.to_owned();
         let view = ViewRequest {
@@ -49,7 +49,7 @@ impl Runtime {
     }
 
     /// A view that does not exist is no error.
-    pub async fn remove_view(&self, key: &str) -> Result<(), Status> {
+    pub(crate) async fn remove_view(&self, key: &str) -> Result<(), Status> {
         let request = namespaced(KeyRequest { snapshotter: self.snapshotter().await?, key: key.to_owned() });
         match SnapshotsClient::new(self.channel.clone()).remove(request).await {
             Err(status) if status.code() == Code::NotFound => Ok(()),

@@ -48,7 +48,7 @@ pub struct Limits {
 
 impl Limits {
     /// The narrowest limits that allow both.
-    pub fn widest(&self, other: &Self) -> Self {
+    pub(crate) fn widest(&self, other: &Self) -> Self {
         let limit = |one: Option<i64>, other: Option<i64>| match (one, other) {
             (Some(one), Some(other)) if one != 0 && other != 0 => Some(one.max(other)),
             (one, other) => one.or(other).map(|_| 0),

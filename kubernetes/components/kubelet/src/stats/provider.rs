@@ -76,7 +76,7 @@ impl StatsProvider {
     }
 
     /// A snapshot without disk usage. It asks the runtime only about pods with a container that has no cgroup.
-    pub async fn cpu_and_memory(&self) -> Snapshot {
+    pub(crate) async fn cpu_and_memory(&self) -> Snapshot {
         let mut calls = Vec::new();
         for pod in self.host.status_cache.list() {
             if self.lacks_container_cgroup(&pod) {
@@ -144,7 +144,7 @@ impl StatsProvider {
     }
 
     /// The name, cgroup and usage of each. Eviction does not need them, so they are not part of a snapshot.
-    pub async fn system_containers(&self) -> Vec<(&'static str, String, Measured)> {
+    pub(crate) async fn system_containers(&self) -> Vec<(&'static str, String, Measured)> {
         let cgroups = &self.host.cgroups;
         let own = proc::cgroup("self");
         // A runtime in the kubelet's cgroup is already counted.
@@ -159,7 +159,7 @@ impl StatsProvider {
     }
 
     /// Makes the next snapshot measure the volumes again.
-    pub fn invalidate_volumes(&self) {
+    pub(crate) fn invalidate_volumes(&self) {
         self.volumes.lock().values().for_each(|measurement| measurement.lock().next = None);
     }
 

@@ -74,7 +74,7 @@ impl PodUsage {
 
     /// A pod whose only container `c` has this working set.
     #[cfg(test)]
-    pub fn of_memory(pod: Arc<Pod>, working_set: u64) -> Self {
+    pub(crate) fn of_memory(pod: Arc<Pod>, working_set: u64) -> Self {
         let measured = Measured { usage: Usage { working_set, ..Usage::default() }, nano_cores: None };
         let containers = vec![ContainerUsage { name: "c".into(), measured: measured.clone(), ..Default::default() }];
         Self {

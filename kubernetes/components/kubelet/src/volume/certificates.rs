@@ -67,7 +67,7 @@ pub struct Certificates {
 
 impl Certificates {
     /// The paths and contents of a `podCertificate` source's files.
-    pub fn credential_files<'a>(
+    pub(crate) fn credential_files<'a>(
         &self,
         index: usize,
         source: &'a PodCertificateProjection,
@@ -84,7 +84,7 @@ impl Certificates {
 
     /// The distinct certificates of the bundles that a source selects. They are sorted, so that the file is rewritten
     /// only when they change.
-    pub fn trust_anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, Error> {
+    pub(crate) fn trust_anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, Error> {
         let is_selected = selection(source)?;
         let bundles = self.bundles.as_ref().ok_or(Error::NotListed)?;
         let selected: Vec<_> = bundles.iter().filter(|bundle| is_selected(bundle)).collect();

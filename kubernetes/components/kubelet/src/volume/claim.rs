@@ -48,7 +48,7 @@ impl Persistent {
         self.spec.volume_mode == Some(PersistentVolumeMode::Block)
     }
 
-    pub fn is_read_write_once_pod(&self) -> bool {
+    pub(crate) fn is_read_write_once_pod(&self) -> bool {
         self.spec.access_modes.contains(&PersistentVolumeAccessMode::ReadWriteOncePod)
     }
 }

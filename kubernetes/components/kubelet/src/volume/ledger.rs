@@ -100,7 +100,7 @@ pub struct Stop {
 }
 
 impl Claim {
-    pub fn set_used(&mut self, current: Space) {
+    pub(crate) fn set_used(&mut self, current: Space) {
         let earlier = self.usage.map_or(current, |usage| usage.baseline);
         let baseline = Space::from_fn(|resource| earlier.of(resource).min(current.of(resource)));
         self.usage = Some(Usage { current, baseline });
@@ -123,7 +123,7 @@ pub struct Record {
 
 impl Record {
     /// The record of the kubelet that has last run since the machine's start.
-    pub async fn of_machine() -> io::Result<Option<Self>> {
+    pub(crate) async fn of_machine() -> io::Result<Option<Self>> {
         Self::read(RUN_FILE.into()).await
     }
 

@@ -44,7 +44,7 @@ pub struct Owner {
 }
 
 impl VolumeManager {
-    pub fn try_own(&self, uid: &str) -> Option<Owner> {
+    pub(crate) fn try_own(&self, uid: &str) -> Option<Owner> {
         let is_new = self.0.send_if_modified(|pods| !pods.contains_key(uid) && pods.insert(uid.into(), true).is_none());
         is_new.then(|| Owner { pods: self.0.clone(), uid: uid.into() })
     }
@@ -59,13 +59,13 @@ impl VolumeManager {
         }
     }
 
-    pub async fn wait_until_unmounted(&self, uid: &str) {
+    pub(crate) async fn wait_until_unmounted(&self, uid: &str) {
         let _ = self.0.subscribe().wait_for(|pods| pods.get(uid) != Some(&true)).await;
     }
 }
 
 impl Owner {
-    pub fn set_unmounted(&self) {
+    pub(crate) fn set_unmounted(&self) {
         self.pods.send_if_modified(|pods| pods.insert(self.uid.clone(), false) == Some(true));
     }
 }

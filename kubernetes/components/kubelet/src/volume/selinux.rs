@@ -42,7 +42,7 @@ pub struct SeLinux {
 
 impl SeLinux {
     /// `None` unless the machine below `root` has SELinux, and a policy for containers.
-    pub fn of_machine(options: &Options, root: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn of_machine(options: &Options, root: &Path) -> io::Result<Option<Self>> {
         if !root.join("sys/fs/selinux/enforce").exists() {
             return Ok(None);
         }

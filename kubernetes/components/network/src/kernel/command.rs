@@ -118,11 +118,11 @@ impl Commands {
         self.0.append(&mut other.0);
     }
 
-    pub fn add_set(&mut self, family: Family, name: &str, kind: SetType) {
+    pub(crate) fn add_set(&mut self, family: Family, name: &str, kind: SetType) {
         self.0.push((family.into(), name.into(), Command::AddSet(kind)));
     }
 
-    pub fn flush_set(&mut self, family: Family, name: &str) {
+    pub(crate) fn flush_set(&mut self, family: Family, name: &str) {
         self.0.push((family.into(), name.into(), Command::FlushSet));
     }
 
@@ -130,7 +130,7 @@ impl Commands {
         self.0.push((family.into(), name.into(), Command::WriteChain(None, rules.into())));
     }
 
-    pub fn base_chain(
+    pub(crate) fn base_chain(
         &mut self,
         family: impl Into<TableFamily>,
         name: &str,
@@ -140,7 +140,7 @@ impl Commands {
         self.0.push((family.into(), name.into(), Command::WriteChain(Some(attachment), rules.into())));
     }
 
-    pub fn delete_chain(&mut self, family: Family, name: &str) {
+    pub(crate) fn delete_chain(&mut self, family: Family, name: &str) {
         self.0.push((family.into(), name.into(), Command::DeleteChain));
     }
 }

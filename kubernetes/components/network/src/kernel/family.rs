@@ -37,7 +37,7 @@ impl Family {
         }
     }
 
-    pub fn unspecified(self) -> IpAddr {
+    pub(crate) fn unspecified(self) -> IpAddr {
         match self {
             Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
             Self::V6 => Ipv6Addr::UNSPECIFIED.into(),
@@ -51,7 +51,7 @@ impl Family {
         }
     }
 
-    pub fn multicast(self) -> IpNet {
+    pub(crate) fn multicast(self) -> IpNet {
         match self {
             Self::V4 => IpNet::new_assert(Ipv4Addr::new(224, 0, 0, 0).into(), 4),
             Self::V6 => IpNet::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0).into(), 8),
@@ -59,7 +59,7 @@ impl Family {
     }
 
     /// The option that selects the family in `ip`.
-    pub fn ip_option(self) -> &'static str {
+    pub(crate) fn ip_option(self) -> &'static str {
         match self {
             Self::V4 => "-4",
             Self::V6 => "-6",

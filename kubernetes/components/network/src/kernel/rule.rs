@@ -109,7 +109,7 @@ impl Rule {
     }
 
     /// Inverts the match that was added last.
-    pub fn negated(mut self) -> Self {
+    pub(crate) fn negated(mut self) -> Self {
         let Some(Statement::Match { expected, .. }) = self.statements.last_mut() else {
             unreachable!("only a match can be negated");
         };
@@ -136,7 +136,7 @@ impl Rule {
         self.equals_any(field, [value])
     }
 
-    pub fn equals_any(self, field: Field, values: impl IntoIterator<Item = impl Into<u128>>) -> Self {
+    pub(crate) fn equals_any(self, field: Field, values: impl IntoIterator<Item = impl Into<u128>>) -> Self {
         self.within(field, values.into_iter().map(Into::into).map(|value| (value, value)))
     }
 
@@ -151,7 +151,7 @@ impl Rule {
         self.test(key, Test::OneOf(keys))
     }
 
-    pub fn in_set(self, key: &[Field], set: impl Into<Arc<str>>) -> Self {
+    pub(crate) fn in_set(self, key: &[Field], set: impl Into<Arc<str>>) -> Self {
         self.test(key, Test::InSet(set.into()))
     }
 
@@ -163,7 +163,7 @@ impl Rule {
         self.protocol(protocol).equals(Field::Port, port)
     }
 
-    pub fn icmpv6(self, types: &[u8]) -> Self {
+    pub(crate) fn icmpv6(self, types: &[u8]) -> Self {
         self.equals(Field::Protocol, libc::IPPROTO_ICMPV6 as u8).equals_any(Field::Icmpv6Type, types.iter().copied())
     }
 
@@ -183,16 +183,16 @@ impl Rule {
     }
 
     /// The route to the source does not lead through the input interface.
-    pub fn without_reverse_path(self) -> Self {
+    pub(crate) fn without_reverse_path(self) -> Self {
         self.equals_native(Field::ReversePath, 0)
     }
 
     /// Matches one packet in `count`, at random.
-    pub fn one_in(self, count: usize) -> Self {
+    pub(crate) fn one_in(self, count: usize) -> Self {
         self.equals_native(Field::Random(count as u32), 0)
     }
 
-    pub fn new_connection(self) -> Self {
+    pub(crate) fn new_connection(self) -> Self {
         self.test(&[Field::ConnectionState], Test::HasAnyBit(NEW))
     }
 
@@ -202,7 +202,7 @@ impl Rule {
     }
 
     /// The connection's destination has been translated.
-    pub fn translated(self) -> Self {
+    pub(crate) fn translated(self) -> Self {
         self.test(&[Field::ConnectionStatus], Test::HasAnyBit(DESTINATION_NAT))
     }
 
@@ -210,7 +210,7 @@ impl Rule {
         self.with(Statement::Mark(bits))
     }
 
-    pub fn dispatch(self, key: &[Field], map: &'static str) -> Self {
+    pub(crate) fn dispatch(self, key: &[Field], map: &'static str) -> Self {
         self.with(Statement::Dispatch { key: key.to_vec(), map })
     }
 
@@ -235,11 +235,11 @@ impl Rule {
         self.with(Statement::Verdict(Value::Drop))
     }
 
-    pub fn jump(self, chain: &str) -> Self {
+    pub(crate) fn jump(self, chain: &str) -> Self {
         self.with(Statement::Verdict(Value::Jump(chain.into())))
     }
 
-    pub fn goto(self, chain: &str) -> Self {
+    pub(crate) fn goto(self, chain: &str) -> Self {
         self.with(Statement::Verdict(Value::Goto(chain.into())))
     }
 }

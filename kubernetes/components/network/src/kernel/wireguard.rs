@@ -88,7 +88,7 @@ impl WireGuard {
         Ok(state)
     }
 
-    pub fn set_identity(&self, device: &str, private_key: &Key, port: u16) -> io::Result<()> {
+    pub(crate) fn set_identity(&self, device: &str, private_key: &Key, port: u16) -> io::Result<()> {
         let mut request = message(SET_DEVICE, device);
         push(&mut request, DEVICE_PRIVATE_KEY, private_key);
         push(&mut request, DEVICE_PORT, &port.to_ne_bytes());
@@ -96,7 +96,7 @@ impl WireGuard {
     }
 
     /// Adds or changes a peer, which keeps its session. `None` removes it.
-    pub fn set_peer(&self, device: &str, key: &Key, peer: Option<&Peer>) -> io::Result<()> {
+    pub(crate) fn set_peer(&self, device: &str, key: &Key, peer: Option<&Peer>) -> io::Result<()> {
         let mut fields = Vec::new();
         push(&mut fields, PEER_PUBLIC_KEY, key);
         push(&mut fields, PEER_FLAGS, &if peer.is_some() { REPLACE_RANGES } else { REMOVE_PEER }.to_ne_bytes());

@@ -51,7 +51,7 @@ pub use crate::objects::PodSource;
 use crate::{Error, budget, kernel, retry::Retry};
 
 /// The name of the nftables table.
-pub const TABLE: &str = "rudder-policies";
+pub(crate) const TABLE: &str = "rudder-policies";
 /// Changes of policies within this time are applied in one sync, unless a pod is waiting at the gate.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 

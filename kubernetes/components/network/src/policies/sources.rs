@@ -33,7 +33,7 @@ impl Default for Sources {
 }
 
 impl Sources {
-    pub async fn is_intact(&mut self) -> bool {
+    pub(crate) async fn is_intact(&mut self) -> bool {
         let Some(table) = &mut self.table else { return true };
         table.is_intact().await
     }

@@ -39,7 +39,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Such endpoints are the fallback when none is ready.
-    pub fn is_serving_and_terminating(&self) -> bool {
+    pub(crate) fn is_serving_and_terminating(&self) -> bool {
         self.serving && self.terminating
     }
 }

@@ -105,7 +105,7 @@ impl ServicePort {
     }
 
     /// Removes the frontends that only `externalIPs` names and that `is_refused` selects.
-    pub fn remove_external_ips(&mut self, mut is_refused: impl FnMut(&Frontend) -> bool) {
+    pub(crate) fn remove_external_ips(&mut self, mut is_refused: impl FnMut(&Frontend) -> bool) {
         self.external.retain(|frontend| self.external_ips.binary_search(frontend).is_err() || !is_refused(frontend));
     }
 }

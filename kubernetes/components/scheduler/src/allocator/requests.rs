@@ -41,7 +41,7 @@ pub struct Candidate<'a> {
 
 impl Alternative<'_> {
     /// Whether a constraint or a configuration with these `requests` applies.
-    pub fn is_among(&self, requests: &[Str]) -> bool {
+    pub(crate) fn is_among(&self, requests: &[Str]) -> bool {
         let parent = self.name.split('/').next().unwrap_or_default();
         requests.is_empty() || requests.iter().any(|name| *name == self.name || *name == parent)
     }

@@ -136,7 +136,7 @@ impl Pool {
     }
 
     /// The devices that the node can use.
-    pub fn devices_for(&self, node: &Node) -> Vec<(&ResourceSlice, &Device)> {
+    pub(crate) fn devices_for(&self, node: &Node) -> Vec<(&ResourceSlice, &Device)> {
         let mut found = Vec::new();
         for Slice { object, nodes } in self.current() {
             let devices = object.spec.devices.iter().map(|device| (&**object, device));

@@ -56,7 +56,7 @@ impl Devices {
         self.classes.get(name).map(|class| &**class)
     }
 
-    pub fn extended_resources(&self) -> &Arc<ExtendedResources> {
+    pub(crate) fn extended_resources(&self) -> &Arc<ExtendedResources> {
         &self.extended_resources
     }
 
@@ -65,7 +65,7 @@ impl Devices {
     }
 
     /// The claims that earlier attempts created for the pod's extended resources.
-    pub fn extended_claims_of(&self, pod: &Pod) -> Vec<Arc<ResourceClaim>> {
+    pub(crate) fn extended_claims_of(&self, pod: &Pod) -> Vec<Arc<ResourceClaim>> {
         let is_own = |claim: &ResourceClaim| {
             claim.namespace() == pod.namespace()
                 && !claim.is_deleted()
@@ -74,7 +74,7 @@ impl Devices {
         self.claims.values().filter(|claim| is_own(claim)).cloned().collect()
     }
 
-    pub fn assumed_allocation(&self, claim: &ResourceClaim) -> Option<&Shared<AllocationResult>> {
+    pub(crate) fn assumed_allocation(&self, claim: &ResourceClaim) -> Option<&Shared<AllocationResult>> {
         self.assumed.get(claim.uid()).map(|(allocation, _)| allocation)
     }
 
@@ -100,7 +100,7 @@ impl Devices {
     }
 
     /// Returns whether a device was freed.
-    pub fn update_claim(&mut self, delta: &Delta<ResourceClaim>) -> bool {
+    pub(crate) fn update_claim(&mut self, delta: &Delta<ResourceClaim>) -> bool {
         let key = ObjectKey::of(&**delta.object());
         let old = match &delta.new {
             Some(claim) => {
@@ -112,7 +112,7 @@ impl Devices {
         old.is_some_and(|old| old.status.allocation.as_ref().is_some_and(|allocation| self.remove_uses(allocation)))
     }
 
-    pub fn assume(&mut self, bindings: &[ClaimBinding]) {
+    pub(crate) fn assume(&mut self, bindings: &[ClaimBinding]) {
         for ClaimBinding { claim, allocation, .. } in bindings.iter().filter(|binding| binding.is_new) {
             self.add_uses(allocation);
             if !claim.uid().is_empty() {

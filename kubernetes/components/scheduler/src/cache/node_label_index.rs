@@ -58,7 +58,7 @@ impl<K: Ord + Clone, V: Clone> NodeLabelIndex<K, V> {
     }
 
     /// The entries that the node can reach are in these buckets.
-    pub fn buckets<'a>(&'a self, node: &Node) -> impl Iterator<Item = &'a BTreeMap<K, V>> {
+    pub(crate) fn buckets<'a>(&'a self, node: &Node) -> impl Iterator<Item = &'a BTreeMap<K, V>> {
         self.by_label.iter().filter_map(|(key, buckets)| buckets.get(node.label(key)?)).chain([&self.others])
     }
 }

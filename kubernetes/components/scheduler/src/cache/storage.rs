@@ -93,11 +93,11 @@ impl Storage {
         set(&mut self.claims, ObjectKey::of(&**delta.object()), delta.new.clone());
     }
 
-    pub fn update_class(&mut self, delta: &Delta<StorageClass>) {
+    pub(crate) fn update_class(&mut self, delta: &Delta<StorageClass>) {
         set(&mut self.classes, name(delta), delta.new.clone());
     }
 
-    pub fn update_csi_driver(&mut self, delta: &Delta<CSIDriver>) {
+    pub(crate) fn update_csi_driver(&mut self, delta: &Delta<CSIDriver>) {
         set(&mut self.csi_drivers, name(delta), delta.new.clone());
     }
 
@@ -105,7 +105,7 @@ impl Storage {
         set(&mut self.csi_nodes, name(delta), delta.new.clone());
     }
 
-    pub fn update_capacity(&mut self, delta: &Delta<CSIStorageCapacity>) {
+    pub(crate) fn update_capacity(&mut self, delta: &Delta<CSIStorageCapacity>) {
         let key = ObjectKey::of(&**delta.object());
         if let Some(old) = &delta.old
             && let Some(index) = self.capacities.get_mut(&old.storage_class_name)
@@ -152,12 +152,12 @@ impl Storage {
     }
 
     /// The node for which the claim's volume is being provisioned.
-    pub fn selected_node<'a>(&'a self, claim: &'a PersistentVolumeClaim) -> Option<&'a str> {
+    pub(crate) fn selected_node<'a>(&'a self, claim: &'a PersistentVolumeClaim) -> Option<&'a str> {
         claim.annotation(SELECTED_NODE).or_else(|| self.assumed_nodes.get(claim.uid()).map(Str::as_str))
     }
 
     /// Makes the bindings count for the next scheduling cycles, before the informers report them.
-    pub fn assume(&mut self, bindings: &VolumeBindings, node_name: &Str) {
+    pub(crate) fn assume(&mut self, bindings: &VolumeBindings, node_name: &Str) {
         bindings.static_bindings.iter().for_each(|volume| self.volumes.assume(volume));
         for claim in &bindings.dynamic_provisions {
             if self.claim(&ObjectKey::of(&**claim)).is_some_and(|cached| cached.annotation(SELECTED_NODE).is_none()) {
@@ -175,13 +175,13 @@ impl Storage {
     }
 
     /// The maximum number of a driver's volumes on a node, if its CSINode has one.
-    pub fn volume_limit(&self, node_name: &str, driver: &str) -> Option<i32> {
+    pub(crate) fn volume_limit(&self, node_name: &str, driver: &str) -> Option<i32> {
         let drivers = &self.csi_nodes.get(node_name)?.spec.drivers;
         drivers.iter().find(|own| own.name == driver)?.allocatable.as_ref()?.count
     }
 
     /// Whether the driver's CSIDriver keeps pods off the nodes that do not have it.
-    pub fn must_be_installed(&self, driver: &str) -> bool {
+    pub(crate) fn must_be_installed(&self, driver: &str) -> bool {
         self.csi_drivers.get(driver).is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
     }
 
@@ -190,7 +190,7 @@ impl Storage {
     }
 
     /// The CSI driver and the volume handle of a claim's volume.
-    pub fn volume_handle(&self, claim: &ObjectKey) -> Option<(&str, &str)> {
+    pub(crate) fn volume_handle(&self, claim: &ObjectKey) -> Option<(&str, &str)> {
         let claim = self.claim(claim)?;
         if let Some(volume) = self.volumes.get(&claim.spec.volume_name) {
             let csi = volume.object.spec.csi.as_ref()?;
@@ -200,12 +200,12 @@ impl Storage {
         Some((&self.class_of(claim)?.provisioner, claim.uid()))
     }
 
-    pub fn attachments(&self, node_name: &str) -> impl Iterator<Item = &Arc<VolumeAttachment>> {
+    pub(crate) fn attachments(&self, node_name: &str) -> impl Iterator<Item = &Arc<VolumeAttachment>> {
         self.attachments.get(node_name).into_iter().flat_map(HashMap::values)
     }
 
     /// The drivers and handles of the volumes that are attached to a node, whether or not a pod uses them.
-    pub fn attached_volumes(&self, node_name: &str) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn attached_volumes(&self, node_name: &str) -> impl Iterator<Item = (&str, &str)> {
         self.attachments(node_name).filter_map(|attachment| {
             let volume = self.volumes.get(attachment.spec.source.persistent_volume_name.as_ref()?)?;
             Some((attachment.spec.attacher.as_str(), volume.object.spec.csi.as_ref()?.volume_handle.as_str()))
@@ -213,7 +213,7 @@ impl Storage {
     }
 
     /// Returns `None` if the class's driver does not report its capacity.
-    pub fn capacities(&self, class: &StorageClass) -> Option<Capacities<'_>> {
+    pub(crate) fn capacities(&self, class: &StorageClass) -> Option<Capacities<'_>> {
         let is_reported = self.csi_drivers.get(&class.provisioner)?.spec.storage_capacity?;
         is_reported.then(|| Capacities(self.capacities.get(class.name())))
     }

@@ -32,7 +32,7 @@ impl TaintRules {
     }
 
     /// The device's own taints, and those of the rules that select it.
-    pub fn taints_of<'a>(
+    pub(crate) fn taints_of<'a>(
         &'a self,
         slice: &'a ResourceSlice,
         device: &'a Device,

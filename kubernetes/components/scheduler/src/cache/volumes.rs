@@ -44,7 +44,7 @@ impl VolumeInfo {
         Self { node_affinity: required.map(ParsedNodeSelector::lazy), object }
     }
 
-    pub fn is_accessible_from(&self, node: &Node) -> bool {
+    pub(crate) fn is_accessible_from(&self, node: &Node) -> bool {
         self.node_affinity.as_ref().is_none_or(|affinity| affinity.matches(node))
     }
 
@@ -57,7 +57,7 @@ impl VolumeInfo {
     }
 
     /// A label that every term of the node affinity restricts to a list of values, preferably the host name.
-    pub fn required_label(&self) -> Option<RequiredLabel<'_>> {
+    pub(crate) fn required_label(&self) -> Option<RequiredLabel<'_>> {
         fn lists(term: &NodeSelectorTerm) -> impl Iterator<Item = &NodeSelectorRequirement> {
             term.match_expressions.iter().filter(|own| own.operator == NodeSelectorOperator::In)
         }
@@ -73,7 +73,7 @@ impl VolumeInfo {
     }
 
     /// Whether every node with the [`Self::required_label`] can reach the volume, or every node if there is none.
-    pub fn requires_only_label(&self) -> bool {
+    pub(crate) fn requires_only_label(&self) -> bool {
         let is_single = |term: &NodeSelectorTerm| term.match_expressions.len() == 1 && term.match_fields.is_empty();
         self.node_affinity.is_none() || (self.required_label().is_some() && self.terms().iter().all(is_single))
     }
@@ -108,7 +108,7 @@ impl Volumes {
     }
 
     /// Reserves a volume for the claim in its `claimRef`, before the informer reports that.
-    pub fn assume(&mut self, volume: &PersistentVolume) {
+    pub(crate) fn assume(&mut self, volume: &PersistentVolume) {
         let name = &volume.metadata.name;
         if self.get(name).is_some_and(|reported| reported.object.spec.claim_ref.is_none()) {
             let info = VolumeInfo::new(volume.clone().into());
@@ -129,7 +129,7 @@ impl Volumes {
     }
 
     /// A released volume still has the UID of its claim, so it is not reserved for a later claim of the same name.
-    pub fn reserved_for<'a>(&'a self, claim: &PersistentVolumeClaim) -> impl Iterator<Item = &'a VolumeInfo> {
+    pub(crate) fn reserved_for<'a>(&'a self, claim: &PersistentVolumeClaim) -> impl Iterator<Item = &'a VolumeInfo> {
         let volumes = self.reserved.get(&ObjectKey::of(claim)).into_iter().flatten().map(|volume| &**volume);
         volumes.filter(|volume| {
             volume.object.spec.claim_ref.as_ref().is_some_and(|own| own.uid.is_empty() || own.uid == claim.uid())

@@ -32,12 +32,12 @@ pub struct PodSelector {
 }
 
 impl PodSelector {
-    pub fn in_namespace(namespace: &Str, labels: LabelSelector) -> Self {
+    pub(crate) fn in_namespace(namespace: &Str, labels: LabelSelector) -> Self {
         Self { namespaces: vec![namespace.clone()], namespace_selector: LabelSelector::nothing(), labels }
     }
 
     /// Returns `None` if the selector may apply to several namespaces.
-    pub fn only_namespace(&self) -> Option<&Str> {
+    pub(crate) fn only_namespace(&self) -> Option<&Str> {
         self.namespaces.first().filter(|_| self.namespaces.len() == 1 && self.namespace_selector.is_nothing())
     }
 }

@@ -82,7 +82,7 @@ impl PluginSet {
         self.0 &= !(1 << plugin as u32);
     }
 
-    pub fn union(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 

@@ -74,7 +74,7 @@ impl PodInfo {
         self.object.priority()
     }
 
-    pub fn is_terminating(&self) -> bool {
+    pub(crate) fn is_terminating(&self) -> bool {
         self.object.is_deleted()
     }
 
@@ -93,7 +93,7 @@ impl PodInfo {
     }
 
     /// Whether replacing this pod by `other` on a node changes no Filter or Score result for other pods.
-    pub fn has_same_effect(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_effect(&self, other: &Self) -> bool {
         self.signature.requests == other.signature.requests
             && self.signature.host_ports == other.signature.host_ports
             && self.is_terminating() == other.is_terminating()

@@ -40,7 +40,7 @@ impl Resource {
     }
 
     /// A pod's requests. During an in-place resize, the larger of the old and the new requests count.
-    pub fn requested_by(pod: &Pod) -> Self {
+    pub(crate) fn requested_by(pod: &Pod) -> Self {
         let options = PodResourcesOptions {
             use_status_resources: true,
             use_pod_level_status_resources: true,
@@ -61,7 +61,7 @@ impl Resource {
     }
 
     /// The requests with which upstream's NodeResourcesFit scores a pending pod: it leaves out the pod-level ones.
-    pub fn requested_by_containers(pod: &Pod) -> Self {
+    pub(crate) fn requested_by_containers(pod: &Pod) -> Self {
         Self::new(&pod.requests(&PodResourcesOptions {
             skip_pod_level_resources: true,
             non_missing_container_requests: &*DEFAULT_REQUESTS,
@@ -78,7 +78,7 @@ impl Resource {
         }
     }
 
-    pub fn get_non_zero(&self, name: &str) -> i64 {
+    pub(crate) fn get_non_zero(&self, name: &str) -> i64 {
         match name {
             "cpu" => self.non_zero_cpu,
             "memory" => self.non_zero_memory,
@@ -86,12 +86,12 @@ impl Resource {
         }
     }
 
-    pub fn scalar(&self, name: &str) -> i64 {
+    pub(crate) fn scalar(&self, name: &str) -> i64 {
         self.scalars.binary_search_by(|(own, _)| own.as_str().cmp(name)).map_or(0, |at| self.scalars[at].1)
     }
 
     /// Whether a sum has reached the limit of its type, so that it may be less than the true sum.
-    pub fn is_saturated(&self) -> bool {
+    pub(crate) fn is_saturated(&self) -> bool {
         [self.cpu, self.memory, self.ephemeral_storage, self.non_zero_cpu, self.non_zero_memory].contains(&i64::MAX)
             || self.scalars.iter().any(|(_, amount)| *amount == i64::MAX)
     }
@@ -100,7 +100,7 @@ impl Resource {
         self.add_signed(other, 1);
     }
 
-    pub fn subtract(&mut self, other: &Self) {
+    pub(crate) fn subtract(&mut self, other: &Self) {
         self.add_signed(other, -1);
     }
 

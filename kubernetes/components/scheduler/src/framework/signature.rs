@@ -61,7 +61,7 @@ impl Signature {
         }
     }
 
-    pub fn conflicts_with_port(&self, used: &HostPort) -> bool {
+    pub(crate) fn conflicts_with_port(&self, used: &HostPort) -> bool {
         let from = &self.host_ports[self.host_ports.partition_point(|own| own.port < used.port)..];
         from.iter().take_while(|own| own.port == used.port).any(|own| own.conflicts_with(used))
     }

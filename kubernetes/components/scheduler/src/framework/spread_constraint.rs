@@ -43,7 +43,7 @@ impl SpreadConstraint {
     }
 
     /// A `ScheduleAnyway` constraint without a selector, for a profile's defaults.
-    pub fn soft(topology_key: &str, max_skew: i64) -> Self {
+    pub(crate) fn soft(topology_key: &str, max_skew: i64) -> Self {
         Self {
             is_hard: false,
             skew_max: max_skew,

@@ -98,12 +98,12 @@ impl Past {
         Ok(Self { store, backups, decryptor, data_dir, stop: stop.clone(), source: options.source.clone() })
     }
 
-    pub fn has_store(&self) -> bool {
+    pub(crate) fn has_store(&self) -> bool {
         self.store.is_some()
     }
 
     /// Says how far back the past is known.
-    pub fn extent(&self) -> String {
+    pub(crate) fn extent(&self) -> String {
         match self.backups.coverage().map(|covered| covered.span.first.time).min() {
             Some(time) => format!("the backups begin at {time}"),
             None => "there are no backups, and the store keeps only a few minutes".to_owned(),

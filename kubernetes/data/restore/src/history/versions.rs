@@ -45,7 +45,7 @@ impl Version {
     }
 
     /// Whether other versions may have been written between `before` and this one, in revisions that no record has.
-    pub fn follows_gap(&self, before: &Self) -> bool {
+    pub(crate) fn follows_gap(&self, before: &Self) -> bool {
         !self.is_restored && before.known_until + 1 < self.revision
     }
 }

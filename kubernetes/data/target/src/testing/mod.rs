@@ -22,7 +22,7 @@ use crate::{
 /// In the unit tests, a directory of this name stands for a mount whose permissions do not take effect.
 pub const SHARE: &str = "smb-share";
 
-pub fn is_share(dir: &Path) -> bool {
+pub(crate) fn is_share(dir: &Path) -> bool {
     dir.iter().any(|name| name == SHARE)
 }
 

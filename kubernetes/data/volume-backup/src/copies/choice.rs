@@ -28,7 +28,7 @@ impl Chosen {
 
 /// The copies without those of the data that was given up for `generation`, unless there are no others. The copy that
 /// it was restored from stays.
-pub fn of_line(copies: &[VolumeCopy], generation: &Generation) -> Vec<VolumeCopy> {
+pub(crate) fn of_line(copies: &[VolumeCopy], generation: &Generation) -> Vec<VolumeCopy> {
     let is_given_up = |copy: &VolumeCopy| match copy.generation {
         Some(id) => generation.replaces.contains(&id),
         None => generation.backup.is_some(),
@@ -39,7 +39,7 @@ pub fn of_line(copies: &[VolumeCopy], generation: &Generation) -> Vec<VolumeCopy
 }
 
 /// `copies` is sorted by time, and `moment` is in seconds since the epoch.
-pub fn newest_at(copies: &[VolumeCopy], moment: i64) -> Option<Chosen> {
+pub(crate) fn newest_at(copies: &[VolumeCopy], moment: i64) -> Option<Chosen> {
     copies.iter().rfind(|copy| copy.time.unix_timestamp() <= moment).map(chosen)
 }
 
@@ -49,7 +49,7 @@ fn last_consistent(copies: &[VolumeCopy], moment: i64) -> Option<&VolumeCopy> {
 }
 
 /// The copies to choose from: none after the last consistent one, unless that is much older.
-pub fn preferred(copies: &[VolumeCopy], moment: i64) -> &[VolumeCopy] {
+pub(crate) fn preferred(copies: &[VolumeCopy], moment: i64) -> &[VolumeCopy] {
     let Some((sound, newest)) = last_consistent(copies, moment).zip(newest_at(copies, moment)) else { return copies };
     let is_recent = newest.time - sound.time.unix_timestamp() <= LAG_SECONDS_MAX;
     if is_recent { &copies[..copies.partition_point(|copy| copy.time <= sound.time)] } else { copies }

@@ -82,7 +82,7 @@ fn trial_began(id: &str) -> i64 {
 }
 
 /// A branch in `--backup-s3` and in `--backup-dir`. The first is the servers' target.
-pub fn configured(options: &SourceOptions, branch: Option<&str>) -> Vec<Target> {
+pub(crate) fn configured(options: &SourceOptions, branch: Option<&str>) -> Vec<Target> {
     let flags = &options.storage;
     let bucket = flags.backup_s3.iter().map(|location| Target::in_bucket(location, flags, branch));
     bucket.chain(flags.backup_dir.iter().map(|dir| Target::in_directory(dir, branch))).collect()

@@ -49,7 +49,7 @@ impl Root {
     }
 
     /// Also those that a mount hides.
-    pub fn all_mut(&mut self) -> impl Iterator<Item = &mut Directory> {
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Directory> {
         self.directories.values_mut().chain(&mut self.mounted)
     }
 
@@ -66,7 +66,7 @@ impl Root {
         self.clone().with_disk(node, 0, |disk| Ok(disk.held())).unwrap()
     }
 
-    pub fn data_of(&self, held: &Held) -> Option<Data> {
+    pub(crate) fn data_of(&self, held: &Held) -> Option<Data> {
         let name = held.data.as_ref()?.path.strip_prefix("/v").ok()?.to_str()?;
         self.get(name).map(|directory| directory.data)
     }

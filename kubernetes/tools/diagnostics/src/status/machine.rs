@@ -72,14 +72,14 @@ impl Machine {
     }
 
     /// The URL of this server's API server, for when the store cannot be asked.
-    pub fn own_url(&self) -> Option<String> {
+    pub(crate) fn own_url(&self) -> Option<String> {
         let configured = peer::address(&self.configured_url()?)?;
         let address = self.state.peer.map_or(configured.ip(), |peer| peer.ip());
         Some(peer::url(SocketAddr::new(address, configured.port())))
     }
 
     /// The other API servers that this machine remembers. On a worker, some may have left the cluster since.
-    pub fn other_urls(&self) -> Vec<String> {
+    pub(crate) fn other_urls(&self) -> Vec<String> {
         match self.role {
             Role::Server => self.state.others.clone(),
             Role::Worker => self.configured_url().map_or_else(Vec::new, |url| balancer::urls(&self.data_dir, &url)),

@@ -19,18 +19,18 @@ const STATUS_200: usize = 8;
 
 impl<T> Connection<T> {
     /// Asks whether the client is there.
-    pub fn put_ping(&mut self) {
+    pub(crate) fn put_ping(&mut self) {
         self.out.put_frame(PING, 0, 0, &[0; 8]);
     }
 
     /// Takes no further streams. The first call lets those come that are under way.
-    pub fn go_away(&mut self, is_last: bool) {
+    pub(crate) fn go_away(&mut self, is_last: bool) {
         let last = if is_last { *self.last_taken.get_or_insert(self.last_stream) } else { STREAM_ID_MAX };
         self.put_goaway(last, frame::NO_ERROR, "");
     }
 
     /// Says why the connection ends.
-    pub fn put_broken(&mut self, broken: Broken) {
+    pub(crate) fn put_broken(&mut self, broken: Broken) {
         self.put_goaway(self.last_stream, broken.code, broken.reason);
     }
 
@@ -69,7 +69,7 @@ impl<T> Connection<T> {
     }
 
     /// The same where the stream needs no more room.
-    pub fn read_on_connection(&mut self, bytes: usize) {
+    pub(crate) fn read_on_connection(&mut self, bytes: usize) {
         self.read += bytes as u32;
         if self.read >= CONNECTION_WINDOW / 4 {
             self.receive_window += i64::from(self.read);
@@ -79,7 +79,7 @@ impl<T> Connection<T> {
     }
 
     /// Begins an answer of gRPC that has succeeded so far.
-    pub fn begin_success(&mut self, id: u32) {
+    pub(crate) fn begin_success(&mut self, id: u32) {
         let mut block = Vec::with_capacity(64);
         self.kept.begin(&mut block);
         hpack::put_indexed(&mut block, STATUS_200);
@@ -121,7 +121,7 @@ impl<T> Connection<T> {
     }
 
     /// Sends a message that is all of an answer, and its end.
-    pub fn send_last(&mut self, id: u32, bytes: Bytes) {
+    pub(crate) fn send_last(&mut self, id: u32, bytes: Bytes) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         (stream.pending, stream.end) = (bytes, Some(End::Success));
         self.go_on(id);
@@ -140,7 +140,7 @@ impl<T> Connection<T> {
     }
 
     /// Puts what there is room for where it is written from.
-    pub fn pump(&mut self) {
+    pub(crate) fn pump(&mut self) {
         while self.send_window > 0 && self.out.len() < OUT_MAX {
             let Some(id) = self.sendable.pop_front() else { return };
             if let Some(stream) = self.streams.get_mut(&id) {
@@ -151,7 +151,7 @@ impl<T> Connection<T> {
     }
 
     /// Whether [`Connection::pump`] would go on once something is written.
-    pub fn can_pump(&self) -> bool {
+    pub(crate) fn can_pump(&self) -> bool {
         !self.sendable.is_empty() && self.send_window > 0
     }
 
@@ -214,7 +214,7 @@ impl<T> Connection<T> {
     }
 
     /// Streams all of whose bytes are on their way, since this was asked last, and whose answers have not ended.
-    pub fn take_drained(&mut self, drained: &mut Vec<u32>) {
+    pub(crate) fn take_drained(&mut self, drained: &mut Vec<u32>) {
         drained.append(&mut self.drained);
     }
 

@@ -80,7 +80,7 @@ impl Member {
         self.chain_for("a test");
     }
 
-    pub fn chain_for(&mut self, reason: &str) {
+    pub(crate) fn chain_for(&mut self, reason: &str) {
         let manifest = ChainManifest {
             format: FORMAT,
             chain: ChainId(rand::random()),
@@ -109,7 +109,7 @@ impl Member {
     }
 
     /// A full backup as 0.4.0 took it: its tables are shared, and are hard links to the store's.
-    pub fn linked_base(&self) -> PathBuf {
+    pub(crate) fn linked_base(&self) -> PathBuf {
         let dir = self.base();
         let mut manifest: BaseManifest = read_json(&dir.join(MANIFEST)).unwrap().unwrap();
         fs::create_dir_all(self.member_dir().join(SHARED)).unwrap();

@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// A description of each key, user and role, in the order of their paths.
-    pub fn user_data(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn user_data(&self) -> impl Iterator<Item = String> {
         self.nodes.iter().filter(|(_, node)| node.value.is_some()).filter_map(|(path, _)| {
             let kinds = [(KEYS, "key"), (USERS, "user"), (ROLES, "role")];
             kinds.into_iter().find_map(|(prefix, kind)| Some(format!("{kind} {:?}", path.strip_prefix(prefix)?)))
@@ -131,7 +131,7 @@ impl Store {
     }
 
     /// Only the index follows etcd's writes about its members.
-    pub fn count_own_writes(&mut self, count: u64) {
+    pub(crate) fn count_own_writes(&mut self, count: u64) {
         self.index += count;
     }
 

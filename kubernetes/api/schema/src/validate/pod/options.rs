@@ -37,7 +37,7 @@ impl<'a> Options<'a> {
     }
 
     /// Returns the options for a template. `old` is the pod or template before the update.
-    pub fn of_template(old: Option<&'a Value>) -> Options<'a> {
+    pub(crate) fn of_template(old: Option<&'a Value>) -> Options<'a> {
         let cost = old.and_then(|old| old.annotation("controller.kubernetes.io/pod-deletion-cost"));
         Options {
             is_pod: false,
@@ -78,14 +78,14 @@ impl<'a> Options<'a> {
     }
 
     /// Whether the old pod's required node affinity has invalid label values.
-    pub fn allows_invalid_node_values(&self) -> bool {
+    pub(crate) fn allows_invalid_node_values(&self) -> bool {
         self.old_has(|spec| {
             let terms = "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
             has_invalid_node_values(spec.items(terms))
         })
     }
 
-    pub fn allows_invalid_spread_selectors(&self) -> bool {
+    pub(crate) fn allows_invalid_spread_selectors(&self) -> bool {
         self.old_has_once(&self.known.spread_selectors, |spec| {
             let constraints = spec.items("/topologySpreadConstraints").iter();
             constraints.into_iter().any(|constraint| meta::has_invalid_values(constraint.get("labelSelector")))
@@ -93,14 +93,14 @@ impl<'a> Options<'a> {
     }
 
     /// Before 1.37, an image volume of a template needed no reference.
-    pub fn allows_empty_image_reference(&self) -> bool {
+    pub(crate) fn allows_empty_image_reference(&self) -> bool {
         self.old_has_once(&self.known.image_reference, |spec| {
             let mut images = spec.items("/volumes").iter().filter_map(|volume| volume.get("image"));
             images.any(|image| image.is_object() && image.text("/reference").is_empty())
         })
     }
 
-    pub fn allows_any_token_path(&self) -> bool {
+    pub(crate) fn allows_any_token_path(&self) -> bool {
         self.old_has_once(&self.known.token_path, |spec| {
             let volumes = spec.items("/volumes").iter();
             let sources = volumes.flat_map(|volume| volume.items("/projected/sources"));
@@ -109,13 +109,13 @@ impl<'a> Options<'a> {
         })
     }
 
-    pub fn allows_host_sysctls(&self) -> bool {
+    pub(crate) fn allows_host_sysctls(&self) -> bool {
         self.old_has(|spec| {
             !spec.items("/securityContext/sysctls").is_empty() && (spec.flag("/hostNetwork") || spec.flag("/hostIPC"))
         })
     }
 
-    pub fn allows_volume_devices_in_user_namespace(&self) -> bool {
+    pub(crate) fn allows_volume_devices_in_user_namespace(&self) -> bool {
         self.old_has_once(&self.known.volume_devices, |spec| {
             spec.pointer("/hostUsers") == Some(&Value::Bool(false))
                 && all_container_values(spec).any(|container| !container.items("/volumeDevices").is_empty())
@@ -123,7 +123,7 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a container of the old pod adds `CAP_SYS_ADMIN` without setting `allowPrivilegeEscalation` to true.
-    pub fn allows_sys_admin_without_escalation(&self) -> bool {
+    pub(crate) fn allows_sys_admin_without_escalation(&self) -> bool {
         self.old_has_once(&self.known.sys_admin, |spec| {
             all_container_values(spec).any(|container| {
                 let added = container.items("/securityContext/capabilities/add");
@@ -133,12 +133,12 @@ impl<'a> Options<'a> {
         })
     }
 
-    pub fn allows_host_network_in_user_namespace(&self) -> bool {
+    pub(crate) fn allows_host_network_in_user_namespace(&self) -> bool {
         self.old_has(|spec| spec.pointer("/hostUsers") == Some(&Value::Bool(false)) && spec.flag("/hostNetwork"))
     }
 
     /// Whether the old pod has a non-sidecar init container with the resize policy `RestartContainer`.
-    pub fn allows_init_restart(&self) -> bool {
+    pub(crate) fn allows_init_restart(&self) -> bool {
         self.old_has_once(&self.known.init_restart, |spec| {
             let mut inits =
                 spec.items("/initContainers").iter().filter(|container| container["restartPolicy"] != "Always");

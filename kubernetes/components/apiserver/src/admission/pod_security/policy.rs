@@ -80,7 +80,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    pub fn is_fully_privileged(&self) -> bool {
+    pub(crate) fn is_fully_privileged(&self) -> bool {
         [self.enforce, self.audit, self.warn].iter().all(|mode| mode.level == Level::Privileged)
     }
 

@@ -10,7 +10,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use schema::{Object, ObjectExt};
 
 use self::binding::{Bindings, Bound};
-pub use self::escalation::check as check_escalation;
+pub(crate) use self::escalation::check as check_escalation;
 pub(crate) use self::escalation::{changes_only_gc_fields, check_at as check_escalation_at};
 pub use self::rule::{Rule, compact, missing, quoted};
 use super::{Action, Decision};
@@ -76,7 +76,7 @@ impl Rbac {
     }
 
     /// The user's rules in a namespace (empty for cluster scope), and the errors from resolving roles.
-    pub async fn rules_for(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
+    pub(crate) async fn rules_for(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         self.synced().await;
         let mut all = Vec::new();
         let mut errors = Vec::new();

@@ -29,7 +29,7 @@ impl Rule {
         }
     }
 
-    pub fn to_object(&self) -> Object {
+    pub(crate) fn to_object(&self) -> Object {
         let mut rule = json!({ "verbs": self.verbs });
         for (field, texts) in [
             ("apiGroups", &self.groups),

@@ -52,12 +52,12 @@ impl Definition {
         Lazy::new(self.json_bytes(), move || compile(&definition.object()))
     }
 
-    pub fn json_bytes(&self) -> usize {
+    pub(crate) fn json_bytes(&self) -> usize {
         self.json.len()
     }
 
     /// Whether both are the same CRD with the same spec and accepted names.
-    pub fn is_served_like(&self, other: &Definition) -> bool {
+    pub(crate) fn is_served_like(&self, other: &Definition) -> bool {
         let own = &self.outline;
         let others = &other.outline;
         self.spec_hash == other.spec_hash

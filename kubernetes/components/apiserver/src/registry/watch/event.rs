@@ -86,7 +86,7 @@ impl Event {
     }
 
     /// The event type for a watcher whose filter `matches` reads `fields`; `None` if neither object matches.
-    pub fn kind_for_filter(&self, fields: &Arc<Projection>, matches: impl Fn(&Object) -> bool) -> Option<Kind> {
+    pub(crate) fn kind_for_filter(&self, fields: &Arc<Projection>, matches: impl Fn(&Object) -> bool) -> Option<Kind> {
         let mut selected = self.selected.lock();
         let mut fields = fields.clone();
         if let Some(narrower) = selected.take_if(|known| !known.fields.contains(&fields)) {
@@ -102,7 +102,7 @@ impl Event {
     }
 
     /// The event type for a watcher without a filter.
-    pub fn kind_unfiltered(&self) -> Option<Kind> {
+    pub(crate) fn kind_unfiltered(&self) -> Option<Kind> {
         kind(self.new.is_some(), self.old.is_some())
     }
 
@@ -125,7 +125,7 @@ impl Event {
     }
 
     /// Drops the cached frames and fields, unless they are locked. A late watcher computes them again.
-    pub fn clear_caches(&self) {
+    pub(crate) fn clear_caches(&self) {
         drop(self.encoded.try_lock().map(|mut frames| std::mem::take(&mut *frames)));
         drop(self.selected.try_lock().map(|mut fields| std::mem::take(&mut *fields)));
     }

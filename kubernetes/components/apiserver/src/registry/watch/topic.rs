@@ -21,7 +21,7 @@ impl Topic {
     pub const PROGRESS: Topic = Topic(1);
     /// All events, without the [pacer](super::pacer)'s delay. Authorization and admission depend on the server's own
     /// informers, so no client may get an event long before them.
-    pub const UNPACED: Topic = Topic(2);
+    pub(crate) const UNPACED: Topic = Topic(2);
 
     /// The objects with this namespace and name. An empty one stands for any.
     pub fn objects(namespace: &str, name: &str) -> Topic {

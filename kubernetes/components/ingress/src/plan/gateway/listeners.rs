@@ -66,7 +66,7 @@ impl<'a> Entry<'a> {
 }
 
 impl types::Listener {
-    pub fn is_passthrough(&self) -> bool {
+    pub(crate) fn is_passthrough(&self) -> bool {
         self.protocol == "TLS" && self.tls.mode == "Passthrough"
     }
 }
@@ -93,7 +93,7 @@ impl<'a> Admission<'a> {
         }
     }
 
-    pub fn admits(&self, input: &Input<'_>, namespace: &str) -> bool {
+    pub(crate) fn admits(&self, input: &Input<'_>, namespace: &str) -> bool {
         match self {
             Self::None => false,
             Self::All => true,
@@ -124,7 +124,7 @@ pub fn select<'a>(input: &Input<'a>, usage: &mut Usage<'a>) -> Vec<Entry<'a>> {
 }
 
 impl types::Reference {
-    pub fn parent_kind(&self) -> Option<Kind> {
+    pub(crate) fn parent_kind(&self) -> Option<Kind> {
         let kind = self.kind.as_deref().unwrap_or("Gateway");
         let found = [Kind::Gateway, Kind::ListenerSet].into_iter().find(|it| it.name() == kind);
         found.filter(|_| self.group.as_deref().is_none_or(|group| group == GROUP))

@@ -124,7 +124,7 @@ impl<S: DeserializeOwned + Default> Object<S> {
 
 impl<S> Object<S> {
     /// Conflicts go to the older object, and then to the first by name.
-    pub fn precedence(&self) -> (Option<Time>, &Key) {
+    pub(crate) fn precedence(&self) -> (Option<Time>, &Key) {
         (self.metadata.creation_timestamp, &self.key)
     }
 

@@ -84,7 +84,7 @@ impl<'a> Shared<'a> {
     }
 
     /// The hosts that only solvers name, and for which this wildcard or [`ANY_HOST`] stands.
-    pub fn solved_below(&self, wide: &str) -> &[&'a str] {
+    pub(crate) fn solved_below(&self, wide: &str) -> &[&'a str] {
         self.solved_below.get(wide.trim_start_matches('*')).map_or(&[], Vec::as_slice)
     }
 
@@ -122,7 +122,7 @@ impl<'a> Shared<'a> {
     }
 
     /// Tells the Ingresses with rules without a host that a Gateway of another namespace has the unknown hosts.
-    pub fn warn_ingresses(&self, input: &Input<'_>, plan: &mut Plan) {
+    pub(crate) fn warn_ingresses(&self, input: &Input<'_>, plan: &mut Plan) {
         let Some(owner) = self.owners.of(UNKNOWN_HOSTS) else { return };
         for ingress in input.ingresses.iter().filter(|it| it.namespace() != owner && takes_unknown_hosts(it)) {
             let message = format!("requests for unknown hosts belong to a Gateway in the namespace {owner}");
@@ -131,7 +131,7 @@ impl<'a> Shared<'a> {
     }
 
     /// The routes of the owner's solvers in the site that a Gateway replaces.
-    pub fn challenges(&self, key: &SiteKey, replaced: Site) -> Vec<Route> {
+    pub(crate) fn challenges(&self, key: &SiteKey, replaced: Site) -> Vec<Route> {
         let is_kept = |route: &Route| {
             let source = &route.source;
             self.owners.of(&key.host) == Some(&source.namespace)
@@ -141,7 +141,7 @@ impl<'a> Shared<'a> {
     }
 
     /// Adds an HTTPRoute's challenge to a host that its namespace serves by Ingresses. Returns whether it is one.
-    pub fn add_challenge(&self, key: &SiteKey, route: &Route, plan: &mut Plan) -> bool {
+    pub(crate) fn add_challenge(&self, key: &SiteKey, route: &Route, plan: &mut Plan) -> bool {
         let is_challenge = matches!(&route.path, PathMatch::Exact(path) if path.starts_with(CHALLENGES.as_bytes()));
         let is_allowed = is_challenge && self.owners.of(&key.host) == Some(&route.source.namespace);
         let site = plan.config.sites.get_mut(key).filter(|_| is_allowed);
@@ -149,7 +149,7 @@ impl<'a> Shared<'a> {
     }
 
     /// A host that a Gateway serves on one port must not reach another namespace on the other.
-    pub fn close_other_ports(&self, plan: &mut Plan) {
+    pub(crate) fn close_other_ports(&self, plan: &mut Plan) {
         for (key, gateway) in self.taken.iter().filter(|(key, _)| key.host != ANY_HOST) {
             let port = if key.port == PORTS[0] { PORTS[1] } else { PORTS[0] };
             let sites = &mut plan.config.sites;

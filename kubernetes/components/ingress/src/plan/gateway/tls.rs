@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl ClientValidation {
-    pub fn is_insecure(&self) -> bool {
+    pub(crate) fn is_insecure(&self) -> bool {
         self.mode == "AllowInsecureFallback"
     }
 }

@@ -70,7 +70,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes a part of a restriction, which closes `reach` if it is invalid.
-    pub fn restriction<T>(&mut self, name: &str, reach: Reach, parse: impl FnOnce(&'a str) -> Parsed<T>) -> Option<T> {
+    pub(crate) fn restriction<T>(
+        &mut self,
+        name: &str,
+        reach: Reach,
+        parse: impl FnOnce(&'a str) -> Parsed<T>,
+    ) -> Option<T> {
         self.take(name, Some(reach), parse)
     }
 

@@ -49,11 +49,11 @@ impl<'a> Options<'a> {
         options
     }
 
-    pub fn closes(&self) -> Option<Reach> {
+    pub(crate) fn closes(&self) -> Option<Reach> {
         self.notes.iter().filter_map(|note| note.closes).max()
     }
 
-    pub fn restricts(&self) -> bool {
+    pub(crate) fn restricts(&self) -> bool {
         self.closes().is_some()
             || self.nginx.as_ref().is_some_and(|nginx| nginx.access.restricts() || nginx.snippets.restricts())
     }

@@ -57,7 +57,7 @@ impl Location {
         (self.tier, Reverse((self.key.len(), self.key.clone())), ties)
     }
 
-    pub fn is_challenge(&self) -> bool {
+    pub(crate) fn is_challenge(&self) -> bool {
         self.tier <= Tier::Challenge
     }
 }

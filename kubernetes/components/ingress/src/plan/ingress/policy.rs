@@ -38,7 +38,7 @@ pub struct Budget<'a>(HashMap<&'a str, usize>);
 
 impl<'a> Budget<'a> {
     /// Returns whether the namespace may have that much more.
-    pub fn charge(&mut self, namespace: &'a str, bytes: usize) -> bool {
+    pub(crate) fn charge(&mut self, namespace: &'a str, bytes: usize) -> bool {
         bytes == 0 || {
             let used = self.0.entry(namespace).or_default();
             *used = used.saturating_add(bytes);
@@ -116,7 +116,7 @@ impl<'a> Policy<'a> {
         Self { ingress, options, closes, is_restricted, resolved, size }
     }
 
-    pub fn strictness(&self) -> Strictness {
+    pub(crate) fn strictness(&self) -> Strictness {
         let checks_clients = self.nginx().is_some_and(|it| it.access.restricts() || it.snippets.denies_clients());
         if checks_clients || self.closes.is_some() {
             Strictness::AllRequests
@@ -128,7 +128,7 @@ impl<'a> Policy<'a> {
     }
 
     /// Whether it takes a path from an older Ingress, which must not cancel a restriction of its namespace.
-    pub fn outranks(&self, older: &Self) -> bool {
+    pub(crate) fn outranks(&self, older: &Self) -> bool {
         self.strictness() > older.strictness() && self.namespace() == older.namespace()
     }
 
@@ -136,7 +136,7 @@ impl<'a> Policy<'a> {
         self.options.nginx.as_deref()
     }
 
-    pub fn server_snippet(&self) -> Option<&Block> {
+    pub(crate) fn server_snippet(&self) -> Option<&Block> {
         self.nginx()?.snippets.server.as_ref()
     }
 

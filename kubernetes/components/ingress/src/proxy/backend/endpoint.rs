@@ -234,7 +234,7 @@ pub struct Lease {
 
 impl Lease {
     /// Calls `poll`, which waits for the response's body, and drives the connection unless that has a task.
-    pub fn drive<T>(
+    pub(crate) fn drive<T>(
         &mut self,
         context: &mut Context<'_>,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,

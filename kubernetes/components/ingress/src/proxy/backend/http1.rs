@@ -105,7 +105,11 @@ impl Connection {
     }
 
     /// Reads and writes the socket until `poll` is ready or there is nothing to do.
-    pub fn drive<T>(&mut self, context: &Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pub(crate) fn drive<T>(
+        &mut self,
+        context: &Context<'_>,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
         let own = &mut Context::from_waker(&self.waker);
         for _ in 0..MAX_TURNS {
             let result = poll(own);
@@ -125,7 +129,7 @@ impl Connection {
 
     /// Waits for the end of both bodies, and returns whether another request can follow. The context is also woken if
     /// that changes afterwards.
-    pub fn poll_reusable(&mut self, context: &Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll_reusable(&mut self, context: &Context<'_>) -> Poll<bool> {
         let _ = self.drive(context, |_| Poll::<()>::Pending);
         match self.transfer {
             Some(_) if self.sender.is_ready() => Poll::Ready(true),

@@ -57,7 +57,7 @@ impl Backends {
     }
 
     /// Follows changes of the certificates and authorities that backends name.
-    pub fn reload_keys(&self, keys: &Keys) {
+    pub(crate) fn reload_keys(&self, keys: &Keys) {
         self.reload(Backend::is_tls, keys);
     }
 
@@ -73,7 +73,7 @@ impl Backends {
         names.iter().for_each(|name| drop(self.by_name.write().remove(name)));
     }
 
-    pub fn close_idle_connections(&self) {
+    pub(crate) fn close_idle_connections(&self) {
         let all: Vec<_> = self.by_name.read().values().cloned().collect();
         for backend in all {
             backend.state.read().endpoints.iter().for_each(|endpoint| endpoint.close_idle_connections());
@@ -137,7 +137,7 @@ impl Backend {
         *self.state.write() = State { config, tls, endpoints };
     }
 
-    pub fn is_http2(&self) -> bool {
+    pub(crate) fn is_http2(&self) -> bool {
         self.is_http2.load(Relaxed)
     }
 
@@ -167,7 +167,7 @@ impl Backend {
         in_turn().find(is_good).or_else(|| in_turn().find(is_untried)).or(after.first()).cloned()
     }
 
-    pub fn has_only(&self, ids: &[u64]) -> bool {
+    pub(crate) fn has_only(&self, ids: &[u64]) -> bool {
         self.state.read().endpoints.iter().all(|endpoint| ids.contains(&endpoint.id))
     }
 }

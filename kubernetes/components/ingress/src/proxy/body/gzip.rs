@@ -27,7 +27,7 @@ pub struct Gzip {
 
 impl Gzip {
     /// Changes a response's headers if its body is to be compressed.
-    pub fn negotiate(
+    pub(crate) fn negotiate(
         request: &Parts,
         status: StatusCode,
         length: Option<u64>,

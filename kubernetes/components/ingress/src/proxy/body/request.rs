@@ -224,7 +224,7 @@ impl Upload {
     }
 
     /// Discards what the latest attempt leaves unread, as that of a backend that responds early does.
-    pub fn discard_after_attempt(self, expects_continue: bool) {
+    pub(crate) fn discard_after_attempt(self, expects_continue: bool) {
         // The reset of an HTTP/2 stream follows its response.
         let Some(mut source) = self.0.as_ref().map(|shared| shared.lock()).filter(|source| !source.is_http2) else {
             return;
@@ -242,12 +242,12 @@ impl Upload {
     }
 
     /// Whether nothing is left to read from the client or the disk.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.0.as_ref().is_none_or(|shared| shared.lock().is_complete)
     }
 
     /// Returns since when the proxy waits for the backend, at the earliest `start`, and whether the body has been sent.
-    pub fn waiting_since(&self, start: Instant) -> (Instant, bool) {
+    pub(crate) fn waiting_since(&self, start: Instant) -> (Instant, bool) {
         let Some(source) = self.0.as_ref().map(|shared| shared.lock()) else { return (start, true) };
         (source.taken_at.map_or_else(Instant::now, |at| at.max(start)), source.is_complete)
     }

@@ -60,7 +60,7 @@ impl Content {
     }
 
     /// The body fails if it has not ended by then.
-    pub fn set_deadline(&mut self, deadline: Option<Instant>) {
+    pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
         if let Self::Backend(download) = self {
             download.deadline = deadline;
         }

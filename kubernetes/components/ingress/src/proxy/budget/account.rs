@@ -101,12 +101,12 @@ impl Account {
         self.add(|_| bytes);
     }
 
-    pub fn charge(self: &Arc<Self>, use_: Use, bytes: usize) -> Charge {
+    pub(crate) fn charge(self: &Arc<Self>, use_: Use, bytes: usize) -> Charge {
         self.charge_waiting(use_, bytes, 0)
     }
 
     /// `deferred` is added if the charge lasts for a whole tick. It is for buffers that fill only if data keeps waiting.
-    pub fn charge_waiting(self: &Arc<Self>, use_: Use, bytes: usize, deferred: usize) -> Charge {
+    pub(crate) fn charge_waiting(self: &Arc<Self>, use_: Use, bytes: usize, deferred: usize) -> Charge {
         let bytes = bytes + if use_ == Use::Request { REQUEST } else { 0 };
         let mut began = 0;
         self.add(|state| {
@@ -138,12 +138,12 @@ impl Account {
     }
 
     /// The socket must be replaced before it is closed.
-    pub fn set_socket(&self, socket: Option<RawFd>) {
+    pub(crate) fn set_socket(&self, socket: Option<RawFd>) {
         self.state.lock().socket = socket;
     }
 
     /// Charges what the kernel holds for the socket now. Ticks do so too, until that is nothing.
-    pub fn measure_socket(&self) {
+    pub(crate) fn measure_socket(&self) {
         self.add(|state| self.measure(state));
     }
 
@@ -156,7 +156,7 @@ impl Account {
     }
 
     /// Whether the kernel had data for the client at the last measurement.
-    pub fn has_queued_data(&self) -> bool {
+    pub(crate) fn has_queued_data(&self) -> bool {
         self.state.lock().queues.sending > 0
     }
 
@@ -180,12 +180,12 @@ impl Account {
         }
     }
 
-    pub fn set_group(&self, group: u64) {
+    pub(crate) fn set_group(&self, group: u64) {
         self.state.lock().group = group;
     }
 
     /// Returns whether the connection was idle both at the last read and since, so that the bytes of both are one head.
-    pub fn note_read(&self) -> bool {
+    pub(crate) fn note_read(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.requests == 0;
         std::mem::replace(&mut state.is_reading_head, is_idle)
@@ -199,23 +199,23 @@ impl Account {
         self.state.lock().requests
     }
 
-    pub fn has_unsent_data(&self) -> bool {
+    pub(crate) fn has_unsent_data(&self) -> bool {
         self.state.lock().downloads > 0
     }
 
     /// How long the connection has had neither a request nor data to send.
-    pub fn idle_time(&self) -> Duration {
+    pub(crate) fn idle_time(&self) -> Duration {
         let state = self.state.lock();
         if state.requests + state.downloads == 0 { state.progressed_at.elapsed() } else { Duration::ZERO }
     }
 
     /// Whether the budget has closed the connection.
-    pub fn is_shed(&self) -> bool {
+    pub(crate) fn is_shed(&self) -> bool {
         self.state.lock().is_shed
     }
 
     /// Runs the future unless the budget closes the connection. One task at a time may wait here.
-    pub async fn unless_shed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn unless_shed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         std::future::poll_fn(|context| {
             let mut state = self.state.lock();

@@ -145,7 +145,7 @@ impl Budget {
 
     /// Closes the connections that hold a sixteenth of the memory in use, so that the search is rare. It does nothing
     /// while earlier ones are still closing and the rest fits.
-    pub fn shed(&self) {
+    pub(crate) fn shed(&self) {
         if self.is_shedding.swap(true, std::sync::atomic::Ordering::Acquire) {
             return;
         }
@@ -166,7 +166,7 @@ impl Budget {
 
     /// Whether new connections must wait for the work of the open ones. Until the proxy reads a response, the kernel holds
     /// up to four times its request's charge for it, and a connection that was shed frees nothing until its task runs.
-    pub fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.used.load(Relaxed) > self.limit.load(Relaxed) / 8
     }
 

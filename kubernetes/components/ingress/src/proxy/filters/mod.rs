@@ -221,7 +221,7 @@ impl Shared {
         self.namespaces.lock().entry(namespace.to_owned()).or_insert_with(new).clone()
     }
 
-    pub fn forget_unused(&self) {
+    pub(crate) fn forget_unused(&self) {
         self.namespaces.lock().retain(|_, it| {
             [Arc::strong_count(&it.counts), Arc::strong_count(&it.passwords), Arc::strong_count(&it.mirrors)] != [1; 3]
         });

@@ -95,11 +95,11 @@ impl Exchange<'_> {
         Ok(text)
     }
 
-    pub fn header_value(&self, template: &[Piece]) -> Result<HeaderValue, Reply> {
+    pub(crate) fn header_value(&self, template: &[Piece]) -> Result<HeaderValue, Reply> {
         self.text(template)?.try_into().map_err(|_| Reply::bad_request("a header of the route cannot be written"))
     }
 
-    pub fn host_value(&self, template: &[Piece]) -> Result<HeaderValue, Reply> {
+    pub(crate) fn host_value(&self, template: &[Piece]) -> Result<HeaderValue, Reply> {
         let value = self.header_value(template)?;
         if headers::host(&value).is_some() {
             Ok(value)

@@ -162,12 +162,12 @@ impl Targets {
     }
 
     /// Each target has its weight's share of all hashes.
-    pub fn by_hash(&self, hash: u64) -> Option<&Target> {
+    pub(crate) fn by_hash(&self, hash: u64) -> Option<&Target> {
         let point = Turns::scale(hash, self.all.last()?.weight_end);
         self.all.iter().find(|target| point < target.weight_end)
     }
 
-    pub fn by_id(&self, id: u64) -> Option<&Target> {
+    pub(crate) fn by_id(&self, id: u64) -> Option<&Target> {
         self.all.iter().find(|target| target.id == id)
     }
 }

@@ -82,7 +82,7 @@ impl Keys {
     }
 
     /// Whether the names stand for the same chains, as those of a Secret and its copy do.
-    pub fn are_same(&self, first: &[String], second: &[String]) -> bool {
+    pub(crate) fn are_same(&self, first: &[String], second: &[String]) -> bool {
         first == second || {
             let loaded = self.certificates.0.read();
             let chain = |name: &String| loaded.get(name).map(|(pem, _)| &pem.chain);

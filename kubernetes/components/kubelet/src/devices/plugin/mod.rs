@@ -107,7 +107,7 @@ impl Plugin {
         response.and_then(validated).map_err(|cause| self.error("Allocate", cause))
     }
 
-    pub async fn pre_start(&self, devices_ids: Vec<String>) -> Result<(), Error> {
+    pub(crate) async fn pre_start(&self, devices_ids: Vec<String>) -> Result<(), Error> {
         let mut client = self.client.clone();
         let response = client.pre_start_container(api::PreStartContainerRequest { devices_ids });
         self.call("PreStartContainer", PRE_START_TIMEOUT, response).await.map(drop)

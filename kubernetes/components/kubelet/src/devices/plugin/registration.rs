@@ -63,7 +63,7 @@ impl Registration for Registrar {
 
 impl Devices {
     /// The handler for plugins of the type `DevicePlugin`.
-    pub fn plugin_handler(self: &Arc<Self>) -> Arc<dyn plugins::Handler> {
+    pub(crate) fn plugin_handler(self: &Arc<Self>) -> Arc<dyn plugins::Handler> {
         Arc::new(Registrar(self.clone()))
     }
 }

@@ -26,7 +26,7 @@ const POLL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_se
 impl Csi {
     /// The next value of `status.volumesInUse`: the attached volumes that pods want, and those of the present status
     /// that are still staged or published.
-    pub fn volumes_in_use(&self, status: &NodeStatus) -> List<Str> {
+    pub(crate) fn volumes_in_use(&self, status: &NodeStatus) -> List<Str> {
         let attached = status.volumes_attached.iter().map(|volume| &volume.name);
         let mut names: BTreeSet<Str> = status.volumes_in_use.iter().chain(attached).cloned().collect();
         // A lease ends after its records are written, so the leases are read before the disk. The lock also keeps a new
@@ -46,7 +46,7 @@ impl Csi {
     }
 
     /// Takes note of a status that the API server has.
-    pub fn set_reported(&self, status: &NodeStatus) {
+    pub(crate) fn set_reported(&self, status: &NodeStatus) {
         self.reported.send_replace(status.volumes_in_use.to_vec());
     }
 

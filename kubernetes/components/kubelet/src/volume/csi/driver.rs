@@ -27,7 +27,7 @@ impl Driver {
         Self { name: name.into(), client: NodeClient::new(plugins::connect(socket)), capabilities: Vec::new() }
     }
 
-    pub async fn with_capabilities(mut self) -> Result<Self, Error> {
+    pub(crate) async fn with_capabilities(mut self) -> Result<Self, Error> {
         let message = request(api::NodeGetCapabilitiesRequest {});
         let response = self.call("NodeGetCapabilities", self.client.clone().node_get_capabilities(message)).await?;
         self.capabilities = response.capabilities.into_iter().filter_map(|one| Some(one.rpc?.r#type())).collect();

@@ -57,7 +57,7 @@ impl Error {
     }
 
     /// Whether the volume failed to be staged, which upstream's events call `MountDevice`.
-    pub fn is_from_staging(&self) -> bool {
+    pub(crate) fn is_from_staging(&self) -> bool {
         matches!(self, Self::Call { method: "NodeStageVolume", .. })
     }
 }

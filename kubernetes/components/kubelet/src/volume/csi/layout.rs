@@ -52,11 +52,11 @@ impl VolumeId {
     }
 
     /// The name in the Node's status.
-    pub fn unique_name(&self) -> Str {
+    pub(crate) fn unique_name(&self) -> Str {
         format!("kubernetes.io/csi/{}^{}", self.driver, self.handle).into()
     }
 
-    pub fn attachment_name(&self, node: &str) -> String {
+    pub(crate) fn attachment_name(&self, node: &str) -> String {
         format!("csi-{}", sha256(&format!("{}{}{node}", self.handle, self.driver)))
     }
 }
@@ -72,7 +72,7 @@ pub struct Location {
 }
 
 impl Location {
-    pub fn staging_path(&self) -> PathBuf {
+    pub(crate) fn staging_path(&self) -> PathBuf {
         if self.block { self.devices("staging") } else { self.staging_record().join("globalmount") }
     }
 
@@ -80,7 +80,7 @@ impl Location {
         if self.block { self.devices("publish").join(uid) } else { self.pod_entry(uid).join("mount") }
     }
 
-    pub fn device_map(&self, uid: &str) -> DeviceMap {
+    pub(crate) fn device_map(&self, uid: &str) -> DeviceMap {
         DeviceMap { link: self.pod_entry(uid), global: self.root.join(DEVICES).join(&self.name).join("dev").join(uid) }
     }
 
@@ -112,7 +112,7 @@ impl Location {
     }
 
     /// Writes the record and creates the staging path. Returns false if either was there already.
-    pub fn record_staging(&self, node: &str, context: Option<&str>) -> io::Result<bool> {
+    pub(crate) fn record_staging(&self, node: &str, context: Option<&str>) -> io::Result<bool> {
         let short = || json!({"volumeHandle": self.id.handle.as_str(), "driverName": self.id.driver.as_str()});
         let record = with_context(if self.block { self.full_record(node) } else { short() }, context);
         let is_new = write_record(&self.staging_record(), &record)?;
@@ -120,16 +120,16 @@ impl Location {
         Ok(!exists(&path)? && directories::create(&path, directories::PRIVATE)? && is_new)
     }
 
-    pub fn has_staging_record(&self) -> io::Result<bool> {
+    pub(crate) fn has_staging_record(&self) -> io::Result<bool> {
         Ok(read_record(&self.staging_record())? == self.id)
     }
 
-    pub fn staged_context(&self) -> io::Result<Option<String>> {
+    pub(crate) fn staged_context(&self) -> io::Result<Option<String>> {
         read_context(&self.staging_record())
     }
 
     /// The uid of each pod that this file system may be published for, with the context of its mount.
-    pub fn published_contexts(&self) -> io::Result<Vec<(String, Option<String>)>> {
+    pub(crate) fn published_contexts(&self) -> io::Result<Vec<(String, Option<String>)>> {
         let mut found = Vec::new();
         for uid in names(&self.root.join("pods"))? {
             for location in published(&self.root, &uid)?.iter().filter(|other| other.id == self.id && !other.block) {
@@ -140,7 +140,13 @@ impl Location {
     }
 
     /// Writes the record and creates the parent of the target path. Returns false if the record was there already.
-    pub fn record_publication(&self, uid: &str, node: &str, inline: bool, context: Option<&str>) -> io::Result<bool> {
+    pub(crate) fn record_publication(
+        &self,
+        uid: &str,
+        node: &str,
+        inline: bool,
+        context: Option<&str>,
+    ) -> io::Result<bool> {
         let mut record = with_context(self.full_record(node), context);
         if self.block {
             write_record(&self.staging_record(), &record)?;
@@ -152,13 +158,13 @@ impl Location {
     }
 
     /// Fails, and keeps the record, while the target path is a mount point or has files in it.
-    pub fn remove_publication(&self, uid: &str) -> io::Result<()> {
+    pub(crate) fn remove_publication(&self, uid: &str) -> io::Result<()> {
         remove_unmounted(&self.target_path(uid))?;
         if self.block { remove_entry(&self.pod_entry(uid)) } else { remove_record(&self.pod_entry(uid)) }
     }
 
     /// Fails, and keeps the record, while the staging path is a mount point or has files in it.
-    pub fn remove_staging(&self) -> io::Result<()> {
+    pub(crate) fn remove_staging(&self) -> io::Result<()> {
         remove_unmounted(&self.staging_path())?;
         remove_record(&self.staging_record())?;
         if self.block {

@@ -42,7 +42,7 @@ pub struct Prepared {
 
 impl Prepared {
     /// Adds the JSON object with the service account tokens that the CSIDriver requests.
-    pub fn add_tokens(&mut self, tokens: String) {
+    pub(crate) fn add_tokens(&mut self, tokens: String) {
         let in_secrets = self.spec.service_account_token_in_secrets == Some(true);
         let fields = if in_secrets { &mut self.publish_secrets } else { &mut self.attributes };
         fields.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens);
@@ -188,7 +188,7 @@ impl Csi {
     }
 
     /// The volume, if it is still mounted from before the kubelet's start.
-    pub async fn find_published(&self, volume: &Volume, uid: &str) -> Option<Mounted> {
+    pub(crate) async fn find_published(&self, volume: &Volume, uid: &str) -> Option<Mounted> {
         let uid = uid.to_owned();
         let read_only = volume.read_only;
         let find = move |own: &Location| {

@@ -71,7 +71,7 @@ impl Csi {
     }
 
     /// Waits before a retry: for `delay`, or until the driver has registered anew.
-    pub async fn back_off(&self, driver: &str, delay: Duration) {
+    pub(crate) async fn back_off(&self, driver: &str, delay: Duration) {
         let again = async {
             let _ = self.sockets.subscribe().wait_for(|sockets| !sockets.contains_key(driver)).await;
             self.registered(driver).await;

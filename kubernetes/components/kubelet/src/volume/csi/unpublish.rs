@@ -20,7 +20,7 @@ const RESCAN: Duration = Duration::from_secs(10);
 
 impl Csi {
     /// Unpublishes all volumes of a pod. Returns the errors with the names of their volumes.
-    pub async fn unpublish_all(&self, uid: &str) -> io::Result<Vec<(String, Error)>> {
+    pub(crate) async fn unpublish_all(&self, uid: &str) -> io::Result<Vec<(String, Error)>> {
         let own_uid = uid.to_owned();
         let locations = self.scan(move |root| layout::published(root, &own_uid)).await?;
         if !locations.is_empty() {
@@ -34,7 +34,7 @@ impl Csi {
     }
 
     /// To be called after a lease has ended, or a volume was unpublished.
-    pub fn notify_released(&self) {
+    pub(crate) fn notify_released(&self) {
         self.released.notify_one();
         self.in_use_changed.notify_one();
     }
@@ -87,7 +87,7 @@ impl Csi {
     }
 
     /// Waits until no volume is staged that no pod uses. Only then have the drivers written out their data.
-    pub async fn wait_until_unstaged(&self) {
+    pub(crate) async fn wait_until_unstaged(&self) {
         let mut unstaged = self.unstaged.subscribe();
         while self.unused().await.is_ok_and(|unused| !unused.is_empty()) {
             let _ = unstaged.changed().await;

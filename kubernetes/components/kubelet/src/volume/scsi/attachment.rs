@@ -22,7 +22,7 @@ const POLL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_se
 
 impl Disks {
     /// The next value of `status.volumesInUse`: the recorded disks, and the volumes of other types in `others`.
-    pub fn volumes_in_use(&self, status: &NodeStatus, others: &[Str]) -> List<Str> {
+    pub(crate) fn volumes_in_use(&self, status: &NodeStatus, others: &[Str]) -> List<Str> {
         let is_disk = |name: &&Str| name.starts_with(ISCSI_PREFIX) || name.starts_with(FC_PREFIX);
         let mut reported = self.reported.lock();
         *reported = match records::all(&self.root) {
@@ -36,7 +36,7 @@ impl Disks {
     }
 
     /// The volume's record must have been written.
-    pub async fn wait_for_attachment(&self, client: &Client, node: &str, volume: &Volume) -> Result<(), Error> {
+    pub(crate) async fn wait_for_attachment(&self, client: &Client, node: &str, volume: &Volume) -> Result<(), Error> {
         let name = Str::from(volume.disk.name.as_str());
         let deadline = Instant::now() + TIMEOUT;
         let mut period = POLL.0;

@@ -48,7 +48,7 @@ struct Session {
 
 impl Lun {
     /// The name of the kubelet's copy of the iface record.
-    pub fn own_interface(&self) -> String {
+    pub(crate) fn own_interface(&self) -> String {
         let initiator = self.initiator.as_deref().unwrap_or_default();
         format!("rudder-{}", digest(&format!("{} {} {initiator}", self.target, self.interface)))
     }
@@ -66,7 +66,7 @@ impl Lun {
     }
 
     /// Gives the names their current addresses. One that has a session keeps its own, by which the session is found.
-    pub fn update_addresses(&mut self, resolved: &Resolved) -> io::Result<()> {
+    pub(crate) fn update_addresses(&mut self, resolved: &Resolved) -> io::Result<()> {
         let in_use: Vec<SocketAddr> = self.sessions()?.iter().filter_map(|session| session.portal).collect();
         for (name, address) in &mut self.hosts {
             *address = address.filter(|address| in_use.contains(address)).or_else(|| resolved.get(name)?.clone().ok());
@@ -130,13 +130,13 @@ impl Lun {
     }
 
     /// The paths in the kubelet's own sessions.
-    pub fn own_paths(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn own_paths(&self) -> io::Result<Vec<String>> {
         let disks = self.own_sessions()?.into_iter().map(|session| session.disks(Some(self.number)));
         Ok(disks.collect::<io::Result<Vec<_>>>()?.concat())
     }
 
     /// Ends the kubelet's sessions that have no disk but the `removed` ones, and that none of the `used` LUNs is waiting for.
-    pub fn log_out(&self, removed: &[String], used: &[&Self]) -> Result<(), Error> {
+    pub(crate) fn log_out(&self, removed: &[String], used: &[&Self]) -> Result<(), Error> {
         let interface = self.own_interface();
         let used: Vec<_> = used.iter().filter(|other| other.own_interface() == interface).collect();
         for session in self.own_sessions()? {

@@ -73,7 +73,7 @@ impl Disk {
     }
 
     /// The disk with the addresses that its record has for the portals' names.
-    pub fn with_addresses(&self, root: &Path) -> io::Result<Self> {
+    pub(crate) fn with_addresses(&self, root: &Path) -> io::Result<Self> {
         let has_names = matches!(&self.address, Address::Iscsi(lun) if !lun.hosts.is_empty());
         let recorded = if has_names { read(&self.record(root))? } else { None };
         Ok(recorded.unwrap_or_else(|| self.clone()))
@@ -92,7 +92,7 @@ impl Disk {
     }
 
     /// Records that the pod uses the disk. Returns false if that was known.
-    pub fn add_user(&self, root: &Path, uid: &str) -> io::Result<bool> {
+    pub(crate) fn add_user(&self, root: &Path, uid: &str) -> io::Result<bool> {
         let marker = self.marker(root, uid);
         let record = self.record(root);
         // A running pod does not wait for the lock, which another pod's login may hold for minutes.
@@ -120,7 +120,7 @@ impl Disk {
         Ok(users)
     }
 
-    pub fn remove_record(&self, root: &Path) -> io::Result<()> {
+    pub(crate) fn remove_record(&self, root: &Path) -> io::Result<()> {
         remove_entry(&self.record(root))
     }
 }

@@ -20,7 +20,7 @@ const RESCAN: Duration = Duration::from_secs(10);
 
 impl Disks {
     /// Runs until the caller drops the future. Failures are events of the `node`.
-    pub async fn release_unused(&self, events: &EventRecorder, node: ObjectReference) {
+    pub(crate) async fn release_unused(&self, events: &EventRecorder, node: ObjectReference) {
         let mut ids = HashSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {

@@ -26,7 +26,7 @@ use crate::{
 
 impl Volume {
     /// Records that the pod uses the disk. Returns false if that was known.
-    pub fn add_user(&self, options: &Options, uid: &str) -> io::Result<bool> {
+    pub(crate) fn add_user(&self, options: &Options, uid: &str) -> io::Result<bool> {
         self.disk.add_user(&options.root_dir, uid)
     }
 
@@ -50,7 +50,7 @@ impl Volume {
     }
 
     /// Connects to the disk, which must be attached to the node.
-    pub fn set_up(
+    pub(crate) fn set_up(
         &self,
         options: &Options,
         pod: &Pod,

@@ -34,7 +34,7 @@ impl Rules {
     }
 
     /// Whether any rule may apply to a name in this domain.
-    pub fn affect(&self, domain: &Name) -> bool {
+    pub(crate) fn affect(&self, domain: &Name) -> bool {
         self.find(domain).is_some()
     }
 

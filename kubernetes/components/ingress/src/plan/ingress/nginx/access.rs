@@ -59,12 +59,12 @@ impl<'a> Access<'a> {
         }
     }
 
-    pub fn restricts(&self) -> bool {
+    pub(crate) fn restricts(&self) -> bool {
         let admits_all = self.allow.as_deref().is_none_or(has_all_addresses);
         !admits_all || !self.deny.is_empty() || self.has_authentication()
     }
 
-    pub fn has_authentication(&self) -> bool {
+    pub(crate) fn has_authentication(&self) -> bool {
         self.basic.is_some() || self.external.is_some() || self.client.is_some()
     }
 }

@@ -115,7 +115,7 @@ impl<'a> Nginx<'a> {
     }
 
     /// Returns the hosts that annotations add, each with the annotation's name and the rule's host that it stands for.
-    pub fn further_hosts(&self, ingress: &'a Ingress) -> Vec<(&'static str, String, &'a str)> {
+    pub(crate) fn further_hosts(&self, ingress: &'a Ingress) -> Vec<(&'static str, String, &'a str)> {
         let named = || ingress.spec.rules.iter().filter_map(|rule| rule.host.non_empty());
         let aliases = named().take(1).flat_map(|host| self.aliases.iter().map(move |it| (ALIAS, it.to_string(), host)));
         let twins = named().filter(|_| self.redirects_www).filter_map(|host| Some((WWW, www_twin(host)?, host)));

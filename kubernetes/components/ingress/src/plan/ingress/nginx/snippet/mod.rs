@@ -123,25 +123,25 @@ impl Snippets {
         self.server.iter().chain([&self.own])
     }
 
-    pub fn streams_requests(&self) -> bool {
+    pub(crate) fn streams_requests(&self) -> bool {
         self.both().any(|block| block.streams_requests)
     }
 
-    pub fn has_host_rules(&self) -> bool {
+    pub(crate) fn has_host_rules(&self) -> bool {
         self.server.as_ref().is_some_and(Block::has_rules)
     }
 
-    pub fn restricts(&self) -> bool {
+    pub(crate) fn restricts(&self) -> bool {
         self.has_host_rules() || self.own.refuses()
     }
 
     /// Whether its `configuration-snippet` keeps some clients from all of its paths.
-    pub fn denies_clients(&self) -> bool {
+    pub(crate) fn denies_clients(&self) -> bool {
         self.own.addresses.iter().any(|rule| !rule.allows)
     }
 
     /// Returns the texts that the proxy compiles as patterns.
-    pub fn patterns(&self) -> Vec<String> {
+    pub(crate) fn patterns(&self) -> Vec<String> {
         let locations = || self.both().flat_map(|block| &block.locations);
         let blocks = self.both().chain(locations().map(|location| &location.block));
         let of_steps = blocks.flat_map(|block| block.script.all_steps()).filter_map(|step| match step {
@@ -175,7 +175,7 @@ fn invalid(directive: &Directive, cause: &str) -> String {
 
 impl Block {
     /// Whether it decides where requests go, and does not only change headers.
-    pub fn has_rules(&self) -> bool {
+    pub(crate) fn has_rules(&self) -> bool {
         !self.script.steps.is_empty() || !self.addresses.is_empty() || !self.locations.is_empty()
     }
 
@@ -187,7 +187,7 @@ impl Block {
     }
 
     /// Whether its script is one `return`, so that nothing else ever happens to a request.
-    pub fn only_returns(&self) -> bool {
+    pub(crate) fn only_returns(&self) -> bool {
         matches!(self.script.steps[..], [Step::Return { .. }])
     }
 
