@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
+use ::host::systemd;
 use anyhow::{anyhow, bail};
 use axum::{Router, middleware};
 use futures::future::LocalBoxFuture;
-use host::systemd;
 use offline::import::Progress;
 use proto::command::{MemberAttributes, command::Op};
 use storage::host;
