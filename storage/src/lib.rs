@@ -61,7 +61,6 @@ mod txn;
 mod usage;
 
 pub use apply::{Applier, LogEntry, Payload, Prepared};
-use auth::ROOT;
 pub use auth::{AuthChange, AuthState, Right};
 pub use compact::Pace;
 pub use db::Defragmented;

@@ -14,7 +14,6 @@ use proto::{
     KeyRange, LeaseId, Revision,
     command::MemberAttributes,
     etcdserverpb::{AlarmMember, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse},
-    mvccpb::KeyValue,
 };
 
 use crate::{
@@ -260,11 +259,6 @@ impl Store {
             response.header = Some(ResponseHeader { revision: snapshot.revision, ..Default::default() });
             Ok(response)
         })
-    }
-
-    /// The version of `key` written at `at`; None when it has been compacted away.
-    pub(crate) fn version_at(&self, key: &[u8], at: Revision) -> Result<Option<KeyValue>, StorageError> {
-        self.inner.view().db.version(key, at)
     }
 
     /// In order of ids.

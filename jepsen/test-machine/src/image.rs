@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 pub const NAME: &str = "docker.io/library/busybox:test";
 /// The sandbox image that the test machine's containerd is configured with.
-pub(crate) const SANDBOX: &str = "docker.io/library/pause:test";
+pub const SANDBOX: &str = "docker.io/library/pause:test";
 pub(crate) const SOCKET: &str = "/run/containerd/containerd.sock";
 
 /// Imports the busybox image into containerd under these names. containerd may still be starting.
@@ -24,12 +24,12 @@ pub fn import(names: &[&str]) -> io::Result<()> {
 }
 
 /// The busybox image under these names, in the format of `docker save`.
-pub(crate) fn busybox_archive(names: &[&str]) -> io::Result<Vec<u8>> {
+pub fn busybox_archive(names: &[&str]) -> io::Result<Vec<u8>> {
     archive(names, busybox()?, &json!({"Cmd": ["sleep", "1000000"]}))
 }
 
 /// Like [`import`], but adds `program` at the path `place` as the entrypoint, along with its shared libraries.
-pub(crate) fn import_program(program: &Path, place: &str, names: &[&str]) -> io::Result<()> {
+pub fn import_program(program: &Path, place: &str, names: &[&str]) -> io::Result<()> {
     let mut layer = busybox()?;
     add(&mut layer, place, &fs::read(program)?)?;
     let linked = Command::new("ldd").arg(program).output()?.stdout;

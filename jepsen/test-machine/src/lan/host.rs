@@ -98,11 +98,6 @@ impl Host {
         shell(&format!("nft add element bridge lan blocked {{ {} }}", self.links()));
     }
 
-    /// Drops all packets from and to this machine, also those of the test. Its interface stays up.
-    pub(crate) fn unplug(&self) {
-        shell(&format!("ip link set {} nomaster", self.name));
-    }
-
     /// Ends all network faults from and to this machine.
     pub fn heal(&self) {
         // Deleting an element that is missing fails, so all are added first, in the same transaction.

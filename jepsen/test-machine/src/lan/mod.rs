@@ -17,9 +17,9 @@ use std::{
 pub use self::{host::Host, process::Process, runtime::Container};
 use crate::{bridge, image, is_init};
 
-pub(crate) const TEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
+pub const TEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
 /// A directory that the test and all machines share.
-pub(crate) const SHARED: &str = "/run/shared";
+pub const SHARED: &str = "/run/shared";
 /// The busybox image, in [`SHARED`].
 const IMAGE: &str = ".busybox.tar";
 const HOSTS_MAX: u8 = 32;

@@ -20,7 +20,7 @@ fn main() {
     println!("cargo::rerun-if-changed=generator");
     let mut generator = Generator { types: tables::types(), ..Generator::default() };
     for (package, _, kinds) in PACKAGES {
-        for kind in kinds.split(' ') {
+        for kind in kinds.split_whitespace() {
             generator.structure((package, kind));
         }
     }

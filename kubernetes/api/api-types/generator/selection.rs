@@ -29,6 +29,7 @@ pub const PACKAGES: &[(&str, &str, &str)] = &[
     ("resource.k8s.io/v1", "resource", "DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate ResourceSlice"),
     ("scheduling.k8s.io/v1", "scheduling", "PriorityClass"),
     ("scheduling.k8s.io/v1alpha2", "scheduling_v1alpha2", "PodGroup Workload"),
+    ("scheduling.k8s.io/v1alpha3", "scheduling_v1alpha3", ""),
     (
         "storage.k8s.io/v1",
         "storage",

@@ -18,7 +18,6 @@ use crate::resources::{ResourceInfo, Subresource};
 
 pub use assembly::{Assembly, Format};
 pub(crate) use merge::merge_v2;
-pub(crate) use protobuf::v2_protobuf;
 pub use v2::v2;
 
 /// The information about a resource that its paths need.

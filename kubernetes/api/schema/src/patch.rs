@@ -9,7 +9,6 @@ mod merge;
 mod strategic;
 
 pub use diff::{create_merge_patch, create_strategic_patch};
-pub(crate) use json::try_json_patch;
 pub use json::{JsonPatchOutcome, apply_json_patch, try_policy_patch, unknown_patch_fields};
 pub use merge::apply_merge_patch;
 pub use strategic::apply_strategic_patch;

@@ -55,7 +55,6 @@ mod transport;
 pub use self::http::virtual_host::{VirtualHost, VirtualHostSlot};
 pub use admission::Admission;
 pub use api::{Attributes, Cause, PeerCertificates, RequestInfo, Status, User, VERSION, Verb};
-use api::{PeerAddress, qualified};
 pub use authentication::Authenticator;
 pub use authorization::{Action, Authorizer};
 pub use config::{

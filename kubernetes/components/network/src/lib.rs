@@ -57,7 +57,6 @@ pub mod services;
 mod settings;
 
 pub use error::Error;
-use ipnet::IpNet;
 pub use node::{NodeNetwork, run_node_network};
 pub use pod_network::{PodNetwork, advertisements::keep_router_advertisements};
 pub use remove::{remove_all, remove_pod_network, remove_policies};

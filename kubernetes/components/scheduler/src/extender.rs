@@ -216,9 +216,6 @@ impl Extender {
     }
 }
 
-/// The same operations for JSON objects.
-impl Extender {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,6 +228,10 @@ mod tests {
             "httpTimeout": "2s",
         });
         Extender::from_config(&config).unwrap()
+    }
+
+    fn decode(pod: &Value, nodes: &[Value]) -> (Pod, Vec<Arc<Node>>) {
+        (Pod::from_json(pod).unwrap(), nodes.iter().map(|node| Arc::new(Node::from_json(node).unwrap())).collect())
     }
 
     #[test]
@@ -248,7 +249,7 @@ mod tests {
     #[test]
     fn an_extender_receives_unknown_fields() {
         let object = json!({"metadata": {"name": "x"}, "spec": {"future": 1}});
-        let (pod, nodes) = decode(&object, std::slice::from_ref(&object)).unwrap();
+        let (pod, nodes) = decode(&object, std::slice::from_ref(&object));
         let arguments = extender().arguments(&pod, &nodes);
         assert_eq!(arguments["Pod"]["spec"]["future"], 1);
         assert_eq!(arguments["Nodes"]["items"][0]["spec"]["future"], 1);
@@ -286,7 +287,7 @@ mod tests {
     #[tokio::test]
     async fn the_fields_of_a_response_may_have_any_case() {
         let node = json!({"metadata": {"name": "n"}});
-        let (pod, mut nodes) = decode(&json!({}), std::slice::from_ref(&node)).unwrap();
+        let (pod, mut nodes) = decode(&json!({}), std::slice::from_ref(&node));
         for field in ["Nodes", "nodes"] {
             let extender = answering(json!({field: {"items": [node]}, "failedNodes": {"m": "full"}})).await;
             assert_eq!(extender.filter_nodes(&pod, &mut nodes).await.unwrap(), ["full"]);

@@ -49,7 +49,6 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 pub use config::{ConfigError, FLAG_DECLARATIONS, FLAGS, InvalidConfig, Options};
-use extender::ExtenderError;
 pub use extender::{Extender, ExtenderConfigError};
 pub use framework::{FitError, Profile};
 pub use what_if::WhatIf;

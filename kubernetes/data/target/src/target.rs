@@ -95,11 +95,6 @@ impl Target {
         }
     }
 
-    /// A branch in each of the places.
-    pub(crate) fn in_places(places: &[Place], flags: &StorageOptions, branch: Option<&str>) -> Vec<Self> {
-        places.iter().map(|place| Self::in_place(place, flags, branch)).collect()
-    }
-
     pub fn of_server(flags: &StorageOptions, data_dir: &DataDir, branch: Option<&str>) -> Self {
         let record = branch.map_or("directory".into(), |trial| format!("directory-{trial}"));
         let (root, record) = match (&flags.backup_s3, &flags.backup_dir) {

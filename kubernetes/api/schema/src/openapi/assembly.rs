@@ -108,7 +108,7 @@ fn write_members<T>(members: impl IntoIterator<Item = T>, out: &mut Vec<u8>, wri
 
 #[cfg(test)]
 mod tests {
-    use super::super::{of_custom, v2_protobuf};
+    use super::super::{of_custom, protobuf::v2_protobuf};
     use super::*;
 
     fn parts() -> [Value; 2] {

@@ -69,15 +69,6 @@ impl JsonPath {
         });
         Some(steps.collect::<String>()).filter(|pointer| !pointer.is_empty())
     }
-
-    /// Returns the field names, if the path consists of field accesses only.
-    pub fn fields(&self) -> Option<Vec<&str>> {
-        let fields = self.0.iter().map(|step| match step {
-            Step::Field(name) => Some(name.as_str()),
-            _ => None,
-        });
-        fields.collect()
-    }
 }
 
 /// Formats a value for a string column: strings without quotes, and other values as JSON.

@@ -135,12 +135,9 @@ impl Admission {
     }
 
     /// Runs mutating admission. The object has no UID yet, and no name if it uses `generateName`.
-    pub(crate) async fn mutate(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        self.mutate_request(attributes, false).await
-    }
-
+    ///
     /// `is_post` means that the name comes from the body and the URL has none.
-    pub(crate) async fn mutate_request(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
+    pub(crate) async fn mutate(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
         let mut policy_state = PolicyReinvocation::default();
         let mut webhook_state = WebhookReinvocation::default();
         self.mutate_builtin(attributes).await?;
@@ -150,7 +147,7 @@ impl Admission {
             self.mutate_builtin(attributes).await?;
             self.mutate_dynamic(attributes, &mut policy_state, &mut webhook_state).await?;
         }
-        rbac::check_escalation_at(&self.authorizer, attributes, if is_post { "" } else { &attributes.name }).await
+        rbac::check_escalation(&self.authorizer, attributes, if is_post { "" } else { &attributes.name }).await
     }
 
     pub(crate) fn has_mutating_webhooks(&self) -> bool {

@@ -29,7 +29,7 @@ impl Fixture {
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        self.admission.mutate(attributes).await?;
+        self.admission.mutate(attributes, false).await?;
         self.admission.validate(attributes).await
     }
 
@@ -326,7 +326,7 @@ async fn a_node_may_not_change_protected_fields_nor_send_them_with_another_type(
             Attributes { user: user.clone(), operation: Operation::Update, ..create(resource, old.clone()) };
         (attributes.subresource, attributes.old_object) = (subresource.to_owned(), Some(Arc::new(old.clone())));
         crate::api::paths::put(&mut attributes.object, path, value);
-        match fixture.admission.mutate(&mut attributes).await {
+        match fixture.admission.mutate(&mut attributes, false).await {
             Ok(()) => assert_eq!(message, "", "{path}"),
             Err(status) => assert!(!message.is_empty() && status.message.contains(message), "{path}: {status}"),
         }

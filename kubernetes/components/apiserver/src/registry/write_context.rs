@@ -190,7 +190,7 @@ impl WriteContext<'_> {
         let managed_fields =
             guard.admission.has_mutating_webhooks().then(|| attributes.object["metadata"]["managedFields"].clone());
         let began = Instant::now();
-        let result = guard.admission.mutate_request(&mut attributes, self.options.is_post).await;
+        let result = guard.admission.mutate(&mut attributes, self.options.is_post).await;
         steps::admission(true, &attributes, began, result.is_err());
         self.keep_notes(&mut attributes, began);
         result?;

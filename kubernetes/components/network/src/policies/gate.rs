@@ -140,6 +140,7 @@ fn is_same(known: &Pod, claimed: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use serde_json::json;
 
     use super::*;

@@ -92,7 +92,7 @@ impl Fixture {
 async fn create(admission: &Admission, resource: &str) -> Result<Object, String> {
     let object = json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": "a"}});
     let mut attributes = Attributes::creating(resource, object);
-    admission.mutate(&mut attributes).await.map_err(|status| status.message)?;
+    admission.mutate(&mut attributes, false).await.map_err(|status| status.message)?;
     admission.validate(&mut attributes).await.map_err(|status| status.message)?;
     Ok(attributes.object)
 }

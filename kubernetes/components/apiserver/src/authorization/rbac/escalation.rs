@@ -12,12 +12,9 @@ use crate::{
 };
 
 /// Rejects a role or binding that grants permissions which the user does not hold. Other requests pass.
-pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
-    check_at(authorizer, attributes, &attributes.name).await
-}
-
-/// Like [`check`], but `escalate` is checked for the name in the request URL. A POST has no name there.
-pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, url_name: &str) -> Result<(), Status> {
+///
+/// `escalate` is checked for the name in the request URL. A POST has no name there.
+pub(crate) async fn check(authorizer: &Authorizer, attributes: &Attributes, url_name: &str) -> Result<(), Status> {
     let user = &*attributes.user;
     let object = &attributes.object;
     let is_write = matches!(attributes.operation, Operation::Create | Operation::Update);

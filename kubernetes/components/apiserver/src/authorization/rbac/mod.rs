@@ -10,8 +10,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use schema::{Object, ObjectExt};
 
 use self::binding::{Bindings, Bound};
-pub(crate) use self::escalation::check as check_escalation;
-pub(crate) use self::escalation::{changes_only_gc_fields, check_at as check_escalation_at};
+pub(crate) use self::escalation::{changes_only_gc_fields, check as check_escalation};
 pub use self::rule::{Rule, compact, missing, quoted};
 use super::{Action, Decision};
 use crate::{

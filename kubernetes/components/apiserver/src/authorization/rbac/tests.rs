@@ -100,7 +100,7 @@ async fn privilege_escalation_is_rejected() {
         ),
     ];
     for (attributes, message) in cases {
-        let rejected = check_escalation(&authorizer, &attributes).await.err();
+        let rejected = check_escalation(&authorizer, &attributes, &attributes.name).await.err();
         assert_eq!(rejected.map(|status| status.message).unwrap_or_default(), message);
     }
 }
