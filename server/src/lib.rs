@@ -54,10 +54,10 @@ mod concurrency;
 pub mod config;
 pub mod config_file;
 mod console;
-pub mod context;
+mod context;
 mod corruption;
 mod debug_vars;
-pub mod discovery;
+mod discovery;
 pub mod embedded;
 pub mod flags;
 #[cfg(fuzzing)]

@@ -11,7 +11,7 @@
 
 pub mod client;
 pub mod frame;
-pub mod hpack;
+mod hpack;
 mod huffman;
 pub mod message;
 pub mod server;

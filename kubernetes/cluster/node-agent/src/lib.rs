@@ -15,7 +15,7 @@
 //! | [`volumes`] | backs up, restores and discards the directories of volumes, as a server asks |
 
 pub mod balancer;
-pub mod built_ins;
+mod built_ins;
 mod compressed;
 pub mod containerd;
 pub mod images;

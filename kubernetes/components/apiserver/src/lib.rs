@@ -29,10 +29,10 @@
 //! | `metrics` | the Prometheus metrics |
 //! | `api` | [`Status`], [`User`], [`RequestInfo`], [`Attributes`] |
 
-pub mod admission;
+mod admission;
 mod api;
 pub mod audit;
-pub mod authentication;
+mod authentication;
 pub mod authorization;
 mod bootstrap;
 mod budget;

@@ -103,7 +103,7 @@ pub async fn a_pod_is_evicted_for_allocatable_memory(mut options: Options) {
     let message = evicted.text("/status/message");
     assert!(message.starts_with("The node was low on resource: memory. Threshold quantity: 100Mi,"), "{message}");
     assert!(evicted["status"]["reason"] == "Evicted" && evicted.is_condition_true("DisruptionTarget"));
-    let has_pressure = || api.get("nodes", "test").is_some_and(|node| node.is_condition_true("MemoryPressure"));
+    let has_pressure = async || api.get("nodes", "test").is_some_and(|node| node.is_condition_true("MemoryPressure"));
     until("the node reports memory pressure", has_pressure).await;
     stop.cancel();
     running.await.unwrap().unwrap();
