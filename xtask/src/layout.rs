@@ -105,3 +105,9 @@ fn a_package_is_named_after_its_directory() {
         assert_eq!(directory(&package).file_name().unwrap(), workspace::name(&package));
     }
 }
+
+#[test]
+fn the_scripts_fit_on_a_screen() {
+    let entries = root().join("script").read_dir().unwrap().count();
+    assert!(entries <= 20, "script/ has {entries} entries; script/README.md says where the others belong");
+}

@@ -1,4 +1,4 @@
-//! `script/lint`: rustfmt, and a linter for each language. A warning fails, unless `script/unlinted` names its file.
+//! `script/lint`: rustfmt, and a linter for each language. A warning fails, unless `xtask/unlinted` names its file.
 
 use std::{
     collections::HashSet,
@@ -26,7 +26,7 @@ enum Language {
 
 pub fn run() -> Result<()> {
     setup(&["--lint"])?;
-    let exempt = fs::read_to_string("script/unlinted").context("cannot read script/unlinted")?;
+    let exempt = fs::read_to_string("xtask/unlinted").context("cannot read xtask/unlinted")?;
     let exempt: HashSet<&str> = exempt.lines().collect();
     let format = command::run(Command::new("cargo").args(["fmt", "--all", "--check"]));
     let results = [format, scripts(&exempt), rust(&exempt)];
