@@ -11,6 +11,7 @@
 //! ECDSA. The caller checks the claims.
 
 mod error;
+mod key_file;
 mod key_type;
 mod method;
 mod public_key;

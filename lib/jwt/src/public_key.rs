@@ -1,16 +1,15 @@
-//! The public keys of a key set, from PEM files and as JWKs (RFC 7517).
+//! The public keys of a key set, in DER and as JWKs (RFC 7517).
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
 use rsa::pkcs1::{RsaPublicKeyRef, UintRef, der::Encode as _};
 use serde_json::{Value, json};
 use x509_parser::{
-    pem::Pem,
-    prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate},
+    prelude::{FromDer as _, SubjectPublicKeyInfo},
     public_key::{PublicKey as Parsed, RSAPublicKey},
 };
 
-use crate::{KeyError, Signer, Token, key_type::KeyType, signer::private_key};
+use crate::{KeyError, Token, key_type::KeyType};
 
 /// A key that verifies JWT signatures.
 #[derive(Debug, Clone)]
@@ -38,27 +37,6 @@ impl PublicKey {
             _ => return Err(KeyError::UnsupportedType),
         };
         Ok(Self { id: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, info)), is_published: true, kind, key })
-    }
-
-    /// Returns all public keys in a PEM file, including those of private keys and certificates.
-    pub fn all_from_pem(pem: &[u8]) -> Result<Vec<Self>, KeyError> {
-        let mut keys: Vec<Self> = Vec::new();
-        for block in Pem::iter_from_buffer(pem) {
-            let block = block?;
-            match block.label.as_str() {
-                "PUBLIC KEY" => keys.push(Self::new(&block.contents)?),
-                "CERTIFICATE" => {
-                    let (_, parsed) = X509Certificate::from_der(&block.contents)?;
-                    keys.push(Self::new(parsed.public_key().raw)?);
-                }
-                _ => {
-                    if let Some(key) = private_key(&block) {
-                        keys.push(Signer::new(key)?.public);
-                    }
-                }
-            }
-        }
-        if keys.is_empty() { Err(KeyError::NoKeys) } else { Ok(keys) }
     }
 
     /// Parses a JWK. Returns `None` if the key is not for signatures or its type is unsupported.

@@ -3,7 +3,6 @@
 use ring::hmac;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
-use x509_parser::pem::Pem;
 
 use crate::{KeyError, PublicKey, signing::SigningKey, token};
 
@@ -13,28 +12,11 @@ pub struct Signer {
     pub public: PublicKey,
 }
 
-pub(crate) fn private_key(block: &Pem) -> Option<PrivateKeyDer<'static>> {
-    let contents = block.contents.clone();
-    Some(match block.label.as_str() {
-        "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(contents.into()),
-        "EC PRIVATE KEY" => PrivateKeyDer::Sec1(contents.into()),
-        "PRIVATE KEY" => PrivateKeyDer::Pkcs8(contents.into()),
-        _ => return None,
-    })
-}
-
 impl Signer {
     pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
         let key = trust::signing_key(key)?;
         let public = PublicKey::new(&key.public_key().ok_or(KeyError::NoPublicKey)?)?;
         Ok(Self { key: SigningKey::Tls(key, public.kind.scheme()), public })
-    }
-
-    /// Uses the first private key in a PEM file.
-    pub fn from_pem(pem: &[u8]) -> Result<Self, KeyError> {
-        let blocks = Pem::iter_from_buffer(pem).filter_map(Result::ok);
-        let key = blocks.filter_map(|block| private_key(&block)).next();
-        Self::new(key.ok_or(KeyError::NoPrivateKey)?)
     }
 
     pub fn sign(&self, claims: &Value) -> Result<String, KeyError> {

@@ -7,7 +7,7 @@ use client::{Client, Compare, Get, Op, Put, Txn};
 use cluster_config::{built_ins::Disabled, data_dir::DataDir, options::ClusterOptions};
 use credentials::{certificates, encryption, generation::KeyGeneration};
 use host::files;
-use node_agent::node::Node;
+use node_agent::{node::Node, version};
 
 use crate::{
     checks::checked_node,
@@ -41,7 +41,8 @@ pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &Local
     local.register(&node, options, &crate::api_server::configured_hosts(options)?).await?;
     installer.register().await?;
     let current = KeyGeneration::open(&data_dir.pki())?;
-    local.check_worker_versions(options, &current).await?;
+    let distant_workers = stored_cluster::nodes(local.store(), options, version::was_distant);
+    local.check_worker_versions(distant_workers, &current).await?;
     let mut config = key_reloader::api_config(options, &node, &current)?;
     let has_own_encryption = config.encryption.is_some();
     encryption::configure(&mut config, local.store(), &data_dir.pki()).await?;

@@ -13,12 +13,9 @@ use serde_json::json;
 use tokio::time::timeout;
 use version_skew::VERSION;
 
-use crate::balancer::announcement::{PATH, kubelet_address, kubelet_trust};
+use crate::balancer::announcement::{PATH, VERSION_REQUEST, kubelet_address, kubelet_trust};
 
 const ANNOTATION: &str = "rudder.io/version";
-/// Takes the place of the address in an announcement. That is the only path on which a worker of 0.4.0 or earlier
-/// answers without asking an API server.
-pub(crate) const REQUEST: &str = "version";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENT_REQUESTS: usize = 128;
 
@@ -46,7 +43,7 @@ pub async fn check_workers(nodes: &[Node], current: &KeyGeneration) -> anyhow::R
 /// Returns `None` unless the worker answers.
 async fn running_version(node: &Node, trust: &Trust) -> Option<String> {
     let client = Client::connect(&format!("https://{}", kubelet_address(node)?), trust, None).ok()?;
-    let path = format!("{PATH}{REQUEST}");
+    let path = format!("{PATH}{VERSION_REQUEST}");
     match timeout(REQUEST_TIMEOUT, client.request_bytes(Method::POST, &path, None)).await.ok()? {
         Ok(version) => Some(String::from_utf8_lossy(&version).into_owned()),
         // A worker of 0.4.0 or earlier takes the request for a malformed address.

@@ -5,10 +5,7 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::{
-    reader::Reader,
-    text::{paragraph, printable, shell_word},
-};
+use crate::text::{paragraph, printable, shell_word};
 
 /// The reason of a finding that quotes an event.
 pub const WARNING: &str = "Warning";
@@ -136,23 +133,6 @@ pub fn is_warning(reason: &str) -> bool {
 /// Puts an object at the start of each chain.
 pub fn through(object: &ObjectRef, findings: Vec<Finding>) -> Vec<Finding> {
     findings.into_iter().map(|finding| finding.at(object.clone())).collect()
-}
-
-impl Explanation {
-    /// The only constructor, so that all text passes [`printable`].
-    pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, reader: &Reader<'_>) -> Self {
-        let printable_lines = |lines: &[String]| lines.iter().map(|line| printable(line)).collect();
-        Self {
-            object: ObjectRef::new(&printable(&object.kind), &printable(&object.namespace), &printable(&object.name)),
-            healthy: findings.is_empty() && reader.not_checked.is_empty(),
-            summary: printable(&summary),
-            findings: findings.into_iter().map(Finding::printable).collect(),
-            not_checked: printable_lines(&reader.not_checked),
-            hints: reader.hints.iter().cloned().map(Finding::printable).collect(),
-            checked: printable_lines(&reader.evidence),
-            not_tried: printable_lines(&reader.untried),
-        }
-    }
 }
 
 impl fmt::Display for ObjectRef {

@@ -11,7 +11,11 @@ use api_client::{Client, Error, Resource, Selection};
 use api_types::{ApiObject, BuiltIn, core::Pod, discovery::EndpointSlice, meta::LabelSelector};
 use http::Method;
 
-use crate::{Finding, ObjectRef, question::is_name, text};
+use crate::{
+    Explanation, Finding, ObjectRef,
+    question::is_name,
+    text::{self, printable},
+};
 
 const HINTS_MAX: usize = 20;
 const LOG_LINES: &str = "200";
@@ -326,6 +330,23 @@ fn excerpt(log: &str) -> Vec<String> {
 fn push_once(lines: &mut Vec<String>, line: String) {
     if !lines.contains(&line) {
         lines.push(line);
+    }
+}
+
+impl Explanation {
+    /// The only constructor, so that all text passes [`printable`].
+    pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, reader: &Reader<'_>) -> Self {
+        let printable_lines = |lines: &[String]| lines.iter().map(|line| printable(line)).collect();
+        Self {
+            object: ObjectRef::new(&printable(&object.kind), &printable(&object.namespace), &printable(&object.name)),
+            healthy: findings.is_empty() && reader.not_checked.is_empty(),
+            summary: printable(&summary),
+            findings: findings.into_iter().map(Finding::printable).collect(),
+            not_checked: printable_lines(&reader.not_checked),
+            hints: reader.hints.iter().cloned().map(Finding::printable).collect(),
+            checked: printable_lines(&reader.evidence),
+            not_tried: printable_lines(&reader.untried),
+        }
     }
 }
 

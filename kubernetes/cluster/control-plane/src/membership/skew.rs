@@ -6,7 +6,8 @@
 //! | a server | the workers | at its first start with a version, before its API server starts |
 //! | a worker | the servers | at its join, and at each start |
 
-use cluster_config::{data_dir::DataDir, options::ClusterOptions};
+use api_types::core::Node;
+use cluster_config::data_dir::DataDir;
 use credentials::generation::KeyGeneration;
 use futures::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use node_agent::{balancer, join::membership::Membership, version};
@@ -16,7 +17,6 @@ use super::{
     local::LocalMember,
     protocol::{self, Remote, Status},
 };
-use crate::stored_cluster;
 
 pub(crate) fn check_server(url: &str, status: &Status) -> Result<(), Skew> {
     version_skew::check(&format!("the server at {url}"), &status.version)
@@ -55,7 +55,7 @@ impl LocalMember {
     /// not keep a server from restarting.
     pub(crate) async fn check_worker_versions(
         &self,
-        options: &ClusterOptions,
+        distant_workers: impl Future<Output = anyhow::Result<Vec<Node>>>,
         current: &KeyGeneration,
     ) -> anyhow::Result<()> {
         let state = self.state();
@@ -64,8 +64,7 @@ impl LocalMember {
         }
         // A trial has the Nodes of its original, and none of its workers.
         if !state.descent().is_trial() {
-            let nodes = stored_cluster::nodes(self.store(), options, version::was_distant).await?;
-            version::check_workers(&nodes, current).await?;
+            version::check_workers(&distant_workers.await?, current).await?;
         }
         self.remember(|state| state.version = Some(VERSION.into()));
         Ok(())

@@ -21,10 +21,12 @@ use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
 use super::Balancer;
-use crate::version;
 
 /// The server's address follows this path.
 pub(crate) const PATH: &str = "/rudder/server/";
+/// In place of the address, asks for the worker's version. That is the only path on which a worker of 0.4.0 or earlier
+/// answers without asking an API server.
+pub(crate) const VERSION_REQUEST: &str = "version";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_REQUESTS: usize = 32;
 /// The pause between two rounds doubles from the first to the second.
@@ -32,11 +34,11 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_sec
 
 impl Balancer {
     /// The worker's side. It answers 200 if the worker has a server, and 202 while it is searching. It also
-    /// tells the worker's [`version`].
+    /// tells the worker's version.
     pub fn announcement_handler(&self) -> kubelet::Extension {
         let shared = self.0.clone();
         kubelet::Extension::new(PATH, certificates::KUBELET_CLIENT_USER, move |address| {
-            if address == version::REQUEST {
+            if address == VERSION_REQUEST {
                 return (StatusCode::OK, version_skew::VERSION);
             }
             let Ok(address) = address.parse() else { return (StatusCode::BAD_REQUEST, "") };
