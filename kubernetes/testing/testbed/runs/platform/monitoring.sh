@@ -12,7 +12,7 @@ monitoring_images() {
 
 monitoring_install() {
   admin helm template stack "$programs/kube-prometheus-stack" -n monitoring --kube-version 1.36.2 \
-    -f "$testbed/../rudder/packaging/monitoring/kube-prometheus-stack.yaml" \
+    -f "$PWD/kubernetes/rudder/packaging/monitoring/kube-prometheus-stack.yaml" \
     -f "$testbed/runs/platform/monitoring-values.yaml" >"$out/monitoring-chart.yaml" &&
     admin kubectl apply -f "$testbed/runs/platform/monitoring.yaml" &&
     admin /usr/bin/python3 -B "$testbed/runs/monitoring/pods.py" install "$out/monitoring-chart.yaml" &&
