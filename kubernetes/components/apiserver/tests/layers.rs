@@ -88,7 +88,8 @@ fn looked_up_fields_are_in_the_type_table() {
     ];
     let lookups = lookups.map(|pattern| Regex::new(pattern).unwrap());
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let directories = ["src/admission", "src/authorization/node", "src/registry/strategies", "../../api/schema/src/validate"];
+    let directories =
+        ["src/admission", "src/authorization/node", "src/registry/strategies", "../../api/schema/src/validate"];
     let mut unknown = Vec::new();
     let mut count = 0;
     for file in directories.iter().flat_map(|directory| source_files(&root.join(directory))) {
