@@ -1,5 +1,6 @@
-# Sourced by script/long-run kubeadm and script/long-run kubeadm-etcd: boots two test hosts for kubeadm, which end with the script.
+# Sourced by the long runs on kubeadm: boots `nodes` test hosts (by default two), which end with the script.
 # The script sets `programs` (kubeadm, kubectl and the components), `testbed` (this directory) and `out` (for logs).
+nodes=${nodes:-2}
 mkdir -p "$out"
 # These images are large, so they stay out of the cache from which the other scripts fill their hosts.
 export XDG_CACHE_HOME=$out
@@ -7,7 +8,7 @@ TESTBED=$(mktemp -d -p /var/tmp kubeadm.XXXXXX)
 export TESTBED
 hosts() { "$testbed/machines/hosts" "$@"; }
 finish() {
-  for i in 1 2; do
+  for i in $(seq "$nodes"); do
     cp "$(hosts log $i kubelet)" "$out/kubelet-h$i.log" || true
     hosts run $i sh -c 'tail -n 200 /var/log/pods/*/*/*.log' >"$out/pods-h$i.log" || true
   done
@@ -62,9 +63,9 @@ start_kubelet() {
       --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS' sh "$@"
 }
 
-# Starts containerd with the images, and the kubelet, on both hosts.
+# Starts containerd with the images, and the kubelet, on each host.
 start_nodes() {
-  for i in 1 2; do
+  for i in $(seq "$nodes"); do
     hosts run $i mkdir -p /etc/containerd /etc/cni/net.d
     hosts run $i tee /etc/containerd/config.toml >/dev/null <<END
 version = 2
@@ -83,6 +84,6 @@ END
   done
 }
 
-hosts up 2
+hosts up "$nodes"
 version=$(hosts run 1 "$programs/kubeadm" version -o short)
 version=${version%%[-+]*}
