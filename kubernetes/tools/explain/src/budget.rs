@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api_types::{ApiObject, core::Pod, meta::LabelSelector, policy::PodDisruptionBudget};
 
-use crate::{Finding, ObjectRef, explanation::Diagnosis, pod, reader::Reader, text};
+use crate::{Finding, ObjectRef, explanation::Diagnosis, machine, pod, reader::Reader, text};
 
 pub async fn diagnose(reader: &mut Reader<'_>, budget: &PodDisruptionBudget) -> Diagnosis {
     let state = format!("it allows {}", text::count(budget.status.disruptions_allowed, "eviction"));
@@ -12,13 +12,16 @@ pub async fn diagnose(reader: &mut Reader<'_>, budget: &PodDisruptionBudget) -> 
     let Some(pods) = reader.list::<Pod>(budget.namespace()).await else {
         return Diagnosis { state, findings: Vec::new() };
     };
-    let pods = covered(budget, &pods);
+    let mut pods = covered(budget, &pods);
     let mut findings = Vec::new();
     if pods.is_empty() {
         let next = "Correct its selector, unless the workload is scaled to zero.";
         let hint = Finding::new("SelectsNothing", "It selects no pod, so it protects nothing.", next);
         reader.hint(&ObjectRef::of(budget), [hint]);
     } else if budget.status.disruptions_allowed <= 0 {
+        // A ReplicaSet has replaced such pods, so only the state of its new ones matters.
+        let left_behind = machine::take_left_behind(reader, &mut pods).await;
+        pods.extend(left_behind.into_iter().filter(|pod| pod.controller().is_none_or(|it| it.kind != "ReplicaSet")));
         findings = pod::group::findings(reader, &pods).await;
         findings.push(blocks(budget, &pods));
     }
@@ -62,6 +65,6 @@ fn blocks(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Finding {
         status.current_healthy
     );
     let next = format!("Run more ready replicas, or loosen the budget with {}.", this.kubectl("edit"));
-    let held = format!("It holds: {}", text::list(pods.iter().map(|pod| pod.name())));
-    Finding::new("BudgetBlocks", cause, next).with([held])
+    let held = (!pods.is_empty()).then(|| format!("It holds: {}", text::list(pods.iter().map(|pod| pod.name()))));
+    Finding::new("BudgetBlocks", cause, next).with(held)
 }

@@ -16,7 +16,7 @@ use crate::{
     Finding, ObjectRef,
     events::{self, Events},
     reader::{Lookup, Reader},
-    text,
+    stranded, text,
 };
 
 /// The reason of a claim that gets its volume once a pod is scheduled. It is no cause of that pod's problem.
@@ -32,7 +32,7 @@ const VOLUMES_MAX: usize = 5;
 
 pub async fn findings(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Vec<Finding> {
     match claim.status.phase {
-        PersistentVolumeClaimPhase::Bound => without_data(reader, claim).await.into_iter().collect(),
+        PersistentVolumeClaimPhase::Bound => bound(reader, claim).await,
         PersistentVolumeClaimPhase::Lost => {
             let volume = &claim.spec.volume_name;
             let cause = format!("Its volume {volume} was deleted, or is bound to another claim.");
@@ -53,10 +53,20 @@ pub async fn findings(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
     }
 }
 
+async fn bound(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Vec<Finding> {
+    let Lookup::Found(stored) = reader.get::<PersistentVolume>("", &claim.spec.volume_name).await else {
+        return Vec::new();
+    };
+    let mut findings = stranded::findings(reader, &stored).await;
+    // Nobody wants the data of a deleted claim back.
+    findings.retain(|finding| finding.reason != stranded::STRANDED || !claim.is_deleted());
+    findings.extend(without_data(&stored, claim));
+    findings
+}
+
 /// A local-path volume with which no pod can start, since its data is missing or has diverged.
-async fn without_data(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
-    let Lookup::Found(stored) = reader.get::<PersistentVolume>("", &claim.spec.volume_name).await else { return None };
-    let problem = local_volume::state::Volume::read(&stored).ok()?.generations.problem?;
+fn without_data(stored: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Finding> {
+    let problem = local_volume::state::Volume::read(stored).ok()?.generations.problem?;
     let cause = format!("No pod can start with the claim {}: {problem}.", claim.name());
     Some(Finding::new("ClaimWaitsForData", cause, "Run that on a server. `rudder volume list` shows all generations."))
 }

@@ -2,7 +2,7 @@
 
 use api_types::{ApiObject, meta::ObjectMeta};
 
-use crate::{Finding, ObjectRef, claim, reader::Reader, text};
+use crate::{Finding, ObjectRef, claim, machine, reader::Reader, text};
 
 /// One finding for each finalizer. An object without any is about to go away.
 pub async fn findings(reader: &mut Reader<'_>, this: &ObjectRef, metadata: &ObjectMeta) -> Vec<Finding> {
@@ -21,6 +21,12 @@ pub async fn finalizers(reader: &mut Reader<'_>, this: &ObjectRef, metadata: &Ob
         let next = match finalizer.as_str() {
             "kubernetes.io/pvc-protection" => {
                 let users = claim::users(reader, metadata).await;
+                let held = machine::of_pods(reader, &users).await;
+                let detail = "The claim stays as long as this pod, which cannot end while its node does not report.";
+                findings.extend(held.into_iter().map(|finding| finding.with([detail])));
+                if !users.is_empty() && machine::are_all_on_silent_nodes(reader, &users).await {
+                    continue;
+                }
                 details.extend(
                     (!users.is_empty()).then(|| format!("Used by: {}", text::list(users.iter().map(|it| it.name())))),
                 );

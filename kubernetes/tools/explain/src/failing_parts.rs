@@ -1,8 +1,5 @@
 //! What the parts of a node keep retrying. The node lists it in a condition, in lines of the form `PART, PART: MESSAGE`.
 
-use std::sync::Arc;
-
-use api_client::Selection;
 use api_types::{
     ApiObject as _, Condition as _,
     core::{Node, NodeConditionType},
@@ -10,7 +7,7 @@ use api_types::{
 };
 use schema::{Object, ObjectExt as _};
 
-use crate::{Finding, ObjectRef, disk, reader::Reader};
+use crate::{Finding, ObjectRef, disk, node, reader::Reader};
 
 const CONDITION: &str = "PartsFailing";
 /// The parts that the pods of a node depend on.
@@ -29,8 +26,9 @@ pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Obje
         ("", "PersistentVolumeClaim") => (None, &[]),
         _ => return Vec::new(),
     };
+    let Some(overview) = node::overview(reader).await else { return Vec::new() };
     let mut findings = Vec::new();
-    for failing in failing_nodes(reader).await.iter().filter(|it| node.is_none_or(|name| it.name() == name)) {
+    for failing in overview.troubled.values().filter(|it| node.is_none_or(|name| it.name() == name)) {
         for (names, message) in failures(failing) {
             let fills_disk = kind.1 == "PersistentVolumeClaim"
                 && names == disk::PART
@@ -38,7 +36,7 @@ pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Obje
             if kind.1 == "Node" {
                 findings.push(finding(failing, names, message));
             } else if fills_disk || names.split(", ").any(|name| parts.contains(&name)) {
-                findings.push(finding(failing, names, message).at(ObjectRef::of(failing)));
+                findings.push(finding(failing, names, message).at(ObjectRef::of(&**failing)));
             }
         }
     }
@@ -62,20 +60,6 @@ fn failures(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     condition.into_iter().flat_map(|condition| condition.message.lines()).filter_map(|line| line.split_once(": "))
 }
 
-/// Most users may not list Nodes, and their verdicts stand without them.
-async fn failing_nodes(reader: &mut Reader<'_>) -> Arc<Vec<Node>> {
-    if let Some(cached) = reader.cached(CONDITION) {
-        return cached;
-    }
-    let mut nodes = Vec::new();
-    if !reader.has_given_up {
-        match reader.client.api::<Node>().list(&Selection::all()).await {
-            Ok(all) => nodes.extend(all.into_iter().filter(|node| failures(node).next().is_some())),
-            Err(error) if error.code() == Some(403) => reader.not_tried("the nodes' parts (forbidden for this user)"),
-            Err(error) => _ = reader.note_list::<()>("nodes", Err(error)),
-        }
-    }
-    let nodes = Arc::new(nodes);
-    reader.remember(CONDITION.to_owned(), nodes.clone());
-    nodes
+pub fn has_any(node: &Node) -> bool {
+    failures(node).next().is_some()
 }

@@ -16,6 +16,7 @@
 //! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; rollouts; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
 //! | `claim`, `node` | PersistentVolumeClaims and Nodes |
+//! | `machine`, `stranded` | nodes that do not report, and their pods; the way out for their volumes |
 //! | `disk` | full disks, and the claims that fill them |
 //! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
@@ -44,6 +45,7 @@ mod events;
 mod explanation;
 mod failing_parts;
 mod kinds;
+mod machine;
 mod namespace;
 mod node;
 mod object;
@@ -51,6 +53,7 @@ mod pod;
 mod question;
 mod reader;
 mod severity;
+mod stranded;
 mod survey;
 mod text;
 mod traffic;

@@ -1,19 +1,81 @@
 //! Nodes that are not ready, are short of a resource, or take no new pods.
 
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
+
+use api_client::Selection;
 use api_types::{
     ApiObject, Condition as _,
     core::{Event, Node, NodeConditionType},
-    meta::ConditionStatus,
 };
 
-use crate::{Finding, explanation::Diagnosis, reader::Reader, text};
+use crate::{Finding, explanation::Diagnosis, failing_parts, machine, reader::Reader, stranded, text};
+
+pub const NOT_READY: &str = "NodeNotReady";
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// What the checks of other objects need to know about the nodes.
+pub struct Overview {
+    pub names: HashSet<String>,
+    /// Those that are not Ready or have failing parts, by name.
+    pub troubled: BTreeMap<String, Arc<Node>>,
+}
+
+impl Overview {
+    pub fn silent(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.troubled.values().filter(|node| machine::is_silent(node))
+    }
+}
+
+/// Returns `None` if the nodes cannot be read. Most users may not list them, and their verdicts stand without them.
+pub async fn overview(reader: &mut Reader<'_>) -> Option<Arc<Overview>> {
+    const KEY: &str = "overview of the nodes";
+    if let Some(cached) = reader.cached(KEY) {
+        return cached;
+    }
+    if reader.has_given_up {
+        return None;
+    }
+    let nodes = match reader.client.api::<Node>().list(&Selection::all()).await {
+        Err(error) if error.code() == Some(403) => {
+            reader.not_tried("the nodes (forbidden for this user)");
+            None
+        }
+        listed => reader.note_list("nodes", listed),
+    };
+    let overview = nodes.map(|nodes| {
+        let names = nodes.iter().map(|node| node.name().to_owned()).collect();
+        let troubled = nodes.into_iter().filter(|node| !is_ready(node) || failing_parts::has_any(node));
+        Arc::new(Overview { names, troubled: troubled.map(|node| (node.name().to_owned(), Arc::new(node))).collect() })
+    });
+    reader.remember(KEY.to_owned(), overview.clone());
+    overview
+}
+
+pub fn is_ready(node: &Node) -> bool {
+    node.status.conditions.is_true(NodeConditionType::Ready)
+}
+
+pub fn is_out_of_service(node: &Node) -> bool {
+    node.spec.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
+}
 
 pub async fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
     reader.checked("its conditions");
     let mut findings = Vec::from_iter(not_ready(node));
     let state = if findings.is_empty() { "it is Ready" } else { "it is not Ready" };
+    // A survey adds the claims of its own scope.
+    if machine::is_silent(node) && reader.surveyed.is_none() {
+        findings[0].details.extend(stranded::on_node(reader, node.name(), "").await);
+    }
     if !findings.is_empty() {
         findings.splice(..0, full_pod_range(reader, node).await);
+    } else if is_out_of_service(node) {
+        let cause = "It is Ready, but is tainted as out of service, so it runs no pods.";
+        let next = format!("Run `kubectl taint node {} {OUT_OF_SERVICE}-`.", node.name());
+        findings.push(Finding::new("NodeOutOfService", cause, next));
     }
     for condition in node.status.conditions.iter().filter(|condition| condition.is_true()) {
         let (reason, cause, next) = match condition.type_ {
@@ -33,7 +95,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
                 "Find the pod or program that starts the processes.",
             ),
             NodeConditionType::NetworkUnavailable => {
-                ("NodeNotReady", "Its pod network is not set up.", "Read the log of its network provider.")
+                (NOT_READY, "Its pod network is not set up.", "Read the log of its network provider.")
             }
             _ => continue,
         };
@@ -58,19 +120,13 @@ async fn full_pod_range(reader: &mut Reader<'_>, node: &Node) -> Option<Finding>
 }
 
 pub fn not_ready(node: &Node) -> Option<Finding> {
+    if machine::is_silent(node) {
+        return Some(machine::finding(node));
+    }
     let name = node.name();
-    let ready = node.status.conditions.find(NodeConditionType::Ready);
-    let (cause, next) = match ready.map(|condition| &condition.status) {
-        Some(ConditionStatus::True) => return None,
-        Some(ConditionStatus::False) => (
-            format!("The kubelet of the node {name} reports that it cannot run pods."),
-            format!("On {name}, run `rudder doctor` and read `journalctl -u rudder`."),
-        ),
-        _ => (
-            format!("The node {name} does not report: it is off, is cut off from the servers, or its kubelet is down."),
-            format!("On {name}, run `systemctl status rudder`. If it is gone for good: `kubectl delete node {name}`."),
-        ),
-    };
-    let detail = ready.map(|it| format!("For {}: {}", text::age(it.last_transition_time), it.message));
-    Some(Finding::new("NodeNotReady", cause, next).with(detail))
+    let ready = node.status.conditions.find(NodeConditionType::Ready).filter(|ready| !ready.is_true())?;
+    let cause = format!("The kubelet of the node {name} reports that it cannot run pods.");
+    let next = format!("On {name}, run `rudder doctor` and read `journalctl -u rudder`.");
+    let detail = format!("For {}: {}", text::age(ready.last_transition_time), ready.message);
+    Some(Finding::new(NOT_READY, cause, next).with([detail]))
 }

@@ -14,7 +14,7 @@ use crate::{
     explanation::Diagnosis,
     namespace, node, pod,
     reader::Reader,
-    severity,
+    severity, stranded,
     traffic::{connection, ingress, route, service},
     webhook,
     workloads::{deployment, job, progress, sets},
@@ -40,10 +40,15 @@ pub async fn diagnose(
         ("", "Pod") => pod_and_dns(reader, &decode(object)?).await,
         ("", "Node") => node_and_budgets(reader, &decode(object)?).await,
         ("", "PersistentVolumeClaim") => claim_and_consumers(reader, &decode(object)?).await,
+        ("", "PersistentVolume") => {
+            let mut diagnosis = conditions::diagnose(reader, this, object);
+            diagnosis.findings.splice(..0, stranded::findings(reader, &decode(object)?).await);
+            diagnosis
+        }
         ("", "Service") => service::diagnose(reader, &decode(object)?).await,
         ("", "ReplicationController") => sets::replication_controller(reader, &decode(object)?).await,
         ("apps", "Deployment") => deployment::diagnose(reader, &decode(object)?).await,
-        ("apps", "ReplicaSet") => sets::replica_set(reader, &decode(object)?).await,
+        ("apps", "ReplicaSet") => sets::replica_set(reader, &decode(object)?, false).await,
         ("apps", "StatefulSet") => sets::stateful_set(reader, &decode(object)?).await,
         ("apps", "DaemonSet") => sets::daemon_set(reader, &decode(object)?).await,
         ("batch", "Job") => job::diagnose(reader, &decode(object)?).await,

@@ -7,7 +7,7 @@ use schema::{Object, ObjectExt as _};
 use crate::{
     Error, Explanation, Finding, ObjectRef, RootCause, Target,
     explanation::{Diagnosis, through},
-    kinds, object,
+    kinds, node, object,
     question::is_name,
     reader::Reader,
     severity::IDLE,
@@ -57,6 +57,11 @@ pub async fn explain(
         nodes.sort_by_key(|node| node.metadata.name != this.name.as_str());
         let found = probe::nodes(&mut reader, &nodes).await;
         findings.extend(found.into_iter().filter(|finding| finding.chain.contains(&this)));
+    }
+    if let Some(failed) = failed_request.as_mut().filter(|it| it.reason != node::NOT_READY)
+        && findings.iter().any(|finding| finding.reason == node::NOT_READY)
+    {
+        failed.next_step = "Remove the cause above.".into();
     }
     findings.extend(failed_request.map(|finding| finding.at(this.clone())));
     if url.is_none() && matches!(&*resource.kind, "Ingress" | "HTTPRoute") {

@@ -1,5 +1,6 @@
 //! The cases of docs/rudder/troubleshooting.md, on one cluster that has all the faults at once.
 
+mod dead_machine;
 mod evidence;
 pub mod links;
 mod objects;
@@ -85,7 +86,7 @@ pub async fn each_fault_is_explained(lab: Lab) {
     let client = server.client();
     until("pods can be created", async || client.get(&SERVICE_ACCOUNTS, "default", "default").await.is_ok()).await;
     refusals::import_an_image(&server);
-    objects::create(&client).await;
+    objects::create(&client, include_str!("objects.yaml")).await;
     client.delete(&NAMESPACES, "", "old", &DeleteOptions::default()).await.unwrap();
 
     for healthy in ["deploy/web", "svc/web", "node/m1", "job/done", "ing/served"] {
@@ -108,6 +109,7 @@ pub async fn each_fault_is_explained(lab: Lab) {
     kubeconfigs_are_found_as_by_kubectl(&server).await;
     evidence::a_credential_plugin_is_run_only_from_a_chosen_kubeconfig(&server).await;
     evidence::a_dead_webhook_is_found(&server, &client).await;
+    dead_machine::each_victim_names_it(&server, &client).await;
 
     later_changes_are_explained(&server, &client).await;
     the_printed_command_takes_the_class_nginx(&server, &client).await;

@@ -1,4 +1,4 @@
-//! Creates the objects of `objects.yaml`.
+//! Creates the objects of the scenario's YAML files.
 
 use std::borrow::Cow;
 
@@ -48,8 +48,8 @@ const RESOURCES: &[Resource] = &[
     WIDGETS,
 ];
 
-pub async fn create(client: &Client) {
-    let objects: Vec<Object> = serde_saphyr::from_str(include_str!("objects.yaml")).unwrap();
+pub async fn create(client: &Client, yaml: &str) {
+    let objects: Vec<Object> = serde_saphyr::from_str(yaml).unwrap();
     for mut object in objects {
         let resource = RESOURCES.iter().find(|resource| resource.kind == object.text("/kind")).unwrap();
         complete(&mut object, resource);

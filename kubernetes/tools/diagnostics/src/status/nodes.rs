@@ -93,7 +93,7 @@ impl Nodes {
             findings.push(Finding::new(
                 Severity::error_if(self.ready == 0),
                 format!("{} not Ready: {}", count(not_ready.len(), "node"), some_of(&not_ready)),
-                "run `rudder status` and `rudder doctor` there. `kubectl delete node` removes one that is gone",
+                "run `rudder status` and `rudder doctor` there. If the machine is off, `rudder why nodes` has the way out",
             ));
         }
         let pressed = names(|node| !node.pressures.is_empty());

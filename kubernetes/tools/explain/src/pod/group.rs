@@ -7,7 +7,7 @@ use api_types::{
     core::{Node, Pod, PodConditionType},
 };
 
-use crate::{Finding, ObjectRef, claim, node, reader::Reader, text};
+use crate::{Finding, ObjectRef, claim, machine, node, reader::Reader, text};
 
 /// The number of pods that are examined for one owner or Service.
 const EXAMINED_MAX: usize = 20;
@@ -58,9 +58,8 @@ pub async fn nodes_that_are_down(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> 
     if pods.iter().all(|pod| super::is_fine(pod) || pod.spec.node_name.is_empty()) {
         return Vec::new();
     }
-    let mut nodes = reader.list::<Node>("").await.unwrap_or_default();
-    nodes.retain(|node| node::not_ready(node).is_some());
-    nodes
+    let Some(nodes) = node::overview(reader).await else { return Vec::new() };
+    nodes.troubled.values().filter(|node| !node::is_ready(node)).cloned().collect()
 }
 
 fn for_pods(mut finding: Finding, pods: &[&Pod]) -> Finding {
@@ -76,9 +75,11 @@ pub fn symptoms(pod: &Pod, down: &[Arc<Node>]) -> String {
     let status = &pod.status;
     let owner = pod.controller().map_or(pod.uid(), |owner| owner.uid.as_str());
     let revision = pod.label("controller-revision-hash");
-    let node = down.iter().map(|node| node.name()).find(|name| *name == pod.spec.node_name);
+    let is_node_down = machine::is_marked(pod) || down.iter().any(|node| node.name() == pod.spec.node_name);
+    let node = is_node_down.then_some(&pod.spec.node_name);
     let scheduling = status.conditions.find(PodConditionType::PodScheduled).map(|it| &it.message);
-    let claims = if super::statuses(pod).all(|it| it.state.waiting.is_some()) { claim::names(pod) } else { Vec::new() };
+    let is_waiting = super::statuses(pod).all(|it| it.state.waiting.is_some());
+    let claims = if is_waiting || is_node_down { claim::names(pod) } else { Vec::new() };
     let ending = (&status.phase, &status.reason, pod.is_deleted(), &pod.metadata.finalizers);
     let mut symptoms = format!("{:?}", (owner, revision, node, scheduling, claims, ending));
     for container in super::statuses(pod) {

@@ -17,7 +17,7 @@ mod image;
 mod mistakes;
 mod references;
 pub mod running;
-mod scheduling;
+pub mod scheduling;
 mod settings;
 
 use api_types::{
@@ -29,9 +29,9 @@ use crate::{
     Finding, ObjectRef, deletion, disk,
     events::{self, Events},
     explanation::Diagnosis,
-    node,
+    machine, node,
     reader::Reader,
-    text,
+    stranded, text,
 };
 
 /// The reason of a pod that is not ready yet and shows no fault.
@@ -75,17 +75,22 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     if is_fine(pod) {
         return Vec::new();
     }
-    let on_node = node_problem(reader, pod).await;
-    if pod.is_deleted() {
-        return terminating(reader, pod, on_node).await;
-    }
     // What the containers' statuses say is as old as the node's last report.
-    if let Some(finding) = on_node.or_else(|| ended_by_kubelet(pod)) {
+    if let Some(finding) = node_problem(reader, pod).await {
+        let mut findings = vec![finding.with(pod.is_deleted().then_some(machine::POD_STAYS))];
+        let of_claims = references::claims(reader, pod).await;
+        findings.extend(of_claims.into_iter().filter(|finding| finding.reason == stranded::STRANDED));
+        return findings;
+    }
+    if pod.is_deleted() {
+        return terminating(reader, pod).await;
+    }
+    if let Some(finding) = ended_by_kubelet(pod) {
         return vec![finding];
     }
     if pod.spec.node_name.is_empty() {
         let findings = references::claims(reader, pod).await;
-        return if findings.is_empty() { vec![scheduling::finding(reader, pod).await] } else { findings };
+        return if findings.is_empty() { scheduling::findings(reader, pod).await } else { findings };
     }
     // After a reboot the containers show how they ended, not why they do not start again.
     if pod.status.phase == PodPhase::Running && statuses(pod).all(|status| status.state.running.is_none()) {
@@ -103,6 +108,7 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     if findings.is_empty() && pod.status.phase == PodPhase::Pending {
         findings.extend(references::claims(reader, pod).await);
         findings.extend(references::configuration(reader, pod).await);
+        findings.extend(references::attached_elsewhere(reader, pod, &events).await);
     }
     // A pod is not ready once one of its containers has completed, which is normal for that of a Job.
     let is_finishing = pod.status.phase == PodPhase::Running
@@ -136,27 +142,23 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 
 async fn node_problem(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
     let name = pod.spec.node_name.non_empty().filter(|_| !pod.is_terminal())?;
-    let nodes = reader.list::<Node>("").await?;
-    let finding = match nodes.iter().find(|node| node.name() == name) {
-        Some(node) => node::not_ready(node)?,
-        None => {
-            let next =
-                "Create the pod again without this nodeName. A pod of a deleted node is removed within a minute.";
-            Finding::new("NodeNotReady", format!("The node {name} does not exist."), next)
-        }
+    let Some(nodes) = node::overview(reader).await else { return machine::of_pod(reader, pod).await };
+    let finding = if nodes.names.contains(name) {
+        node::not_ready(nodes.troubled.get(name)?)?
+    } else {
+        let next = "Create the pod again without this nodeName. A pod of a deleted node is removed within a minute.";
+        Finding::new(node::NOT_READY, format!("The node {name} does not exist."), next)
     };
     Some(finding.at(ObjectRef::named::<Node>("", name)))
 }
 
-async fn terminating(reader: &mut Reader<'_>, pod: &Pod, on_node: Option<Finding>) -> Vec<Finding> {
+async fn terminating(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     // Finalizers hold nothing up while the containers may still run. Every pod of a Job has one.
     let is_stopping = !pod.is_terminal() && text::seconds_since(pod.metadata.deletion_timestamp) < 0;
     let mut findings = Vec::new();
     if !is_stopping {
         findings = deletion::finalizers(reader, &ObjectRef::of(pod), &pod.metadata).await;
     }
-    findings
-        .extend(on_node.map(|finding| finding.with(["The pod stays until the kubelet confirms that it has ended."])));
     if !findings.is_empty() {
         return findings;
     }

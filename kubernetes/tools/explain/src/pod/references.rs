@@ -9,7 +9,9 @@ use api_types::{
 
 use crate::{
     Finding, ObjectRef, claim,
+    events::Events,
     explanation::through,
+    machine, node,
     reader::{Lookup, Reader},
     text,
 };
@@ -62,7 +64,21 @@ pub async fn claims(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         }
     }
     findings.retain(|finding| finding.reason != claim::WAITING_FOR_POD);
+    // Several claims may be on one silent node.
+    let mut nodes = BTreeSet::new();
+    findings.retain(|finding| finding.reason != node::NOT_READY || nodes.insert(finding.cause.clone()));
     findings
+}
+
+/// The silent nodes that keep a volume of the pod attached for another pod.
+pub async fn attached_elsewhere(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Vec<Finding> {
+    let refusal = events.newest("FailedAttachVolume").filter(|event| event.message.starts_with("Multi-Attach error"));
+    let Some(refusal) = refusal else { return Vec::new() };
+    let own = claim::names(pod);
+    let mut others = reader.list::<Pod>(pod.namespace()).await.unwrap_or_default();
+    others.retain(|other| claim::names(other).iter().any(|name| own.contains(name)));
+    let findings = machine::of_pods(reader, &others).await;
+    findings.into_iter().map(|finding| finding.with([crate::events::describe(refusal)])).collect()
 }
 
 /// Finds missing ConfigMaps and Secrets, and missing keys.

@@ -1,7 +1,11 @@
 //! Why a pod has no node. The scheduler's own filters run on a copy of the cluster, which gives the reasons of each
 //! node where the scheduler's message has only counts.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api_types::{
     ApiObject, Str,
@@ -10,10 +14,14 @@ use api_types::{
 };
 use scheduler::WhatIf;
 
-use crate::{Finding, claim, reader::Reader, text};
+use crate::{Finding, claim, machine, node, reader::Reader, text};
 
 const UNSCHEDULABLE: &str = "Unschedulable";
-/// The annotation that says why no pod may start with a volume.
+/// The reason of a pod that a silent node would take if it were there.
+pub const NO_OTHER_NODE: &str = "NoOtherNode";
+/// The taints that a node gets for being away.
+const ABSENCE_TAINTS: [&str; 3] =
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable", node::OUT_OF_SERVICE];
 /// The number of different reasons that are listed.
 const LINES_MAX: usize = 10;
 const ANY_STEP: &str = "Change the pod or a node so that these reasons no longer apply, or add a node.";
@@ -25,7 +33,35 @@ struct Obstacle {
     next_step: &'static str,
 }
 
-pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
+pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
+    let finding = finding(reader, pod).await;
+    if finding.reason == UNSCHEDULABLE
+        && let Some(absent) = fitting_silent_node(reader, pod).await
+    {
+        let cause = "No other node can take the pod.".to_owned();
+        return vec![absent, Finding { reason: NO_OTHER_NODE, cause, ..finding }];
+    }
+    vec![finding]
+}
+
+/// The finding for a silent node on which the pod would run if all machines were there.
+async fn fitting_silent_node(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
+    let overview = node::overview(reader).await?;
+    let silent: BTreeSet<&str> = overview.silent().map(|node| node.name()).collect();
+    silent.first()?;
+    let mut nodes = reader.list::<Node>("").await?;
+    for node in nodes.iter_mut().filter(|node| silent.contains(node.name())) {
+        Arc::make_mut(node).spec.taints.retain(|taint| !ABSENCE_TAINTS.contains(&taint.key.as_str()));
+    }
+    // A node that returns ends its deleted pods, among them the one that this pod replaces.
+    let mut pods = reader.list::<Pod>("").await?;
+    pods.retain(|other| !other.is_deleted() || !silent.contains(other.spec.node_name.as_str()));
+    let rejections = rejections(reader, pod, &nodes, &pods).await?;
+    let name = silent.iter().find(|name| rejections.get(**name).is_some_and(Vec::is_empty))?;
+    machine::named(reader, name).await
+}
+
+async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
     if !pod.spec.scheduling_gates.is_empty() {
         let gates = text::list(pod.spec.scheduling_gates.iter().map(|gate| &gate.name));
         let next = "Check the controller that should remove them from spec.schedulingGates.";
@@ -93,10 +129,14 @@ fn held(volume: &PersistentVolume, pod: &Pod) -> Option<Finding> {
     Some(Finding::new(UNSCHEDULABLE, format!("The pod waits for the claim {name}: {why}."), next))
 }
 
-/// Returns `None` if something that the filters need cannot be read, or if the reason is the same for all nodes.
-async fn obstacles(reader: &mut Reader<'_>, pod: &Pod) -> Option<Vec<(Str, Option<Obstacle>)>> {
-    let nodes = reader.list::<Node>("").await?;
-    let pods = reader.list::<Pod>("").await?;
+/// The reasons of each node. Returns `None` if something that the filters need cannot be read, or if the reason is the
+/// same for all nodes.
+async fn rejections(
+    reader: &mut Reader<'_>,
+    pod: &Pod,
+    nodes: &[Arc<Node>],
+    pods: &[Arc<Pod>],
+) -> Option<BTreeMap<Str, Vec<String>>> {
     let mut namespaces: Vec<Arc<Namespace>> = Vec::new();
     if pods.iter().any(|pod| pod.spec.affinity.is_some()) {
         namespaces = reader.list("").await?;
@@ -116,12 +156,18 @@ async fn obstacles(reader: &mut Reader<'_>, pod: &Pod) -> Option<Vec<(Str, Optio
     classes.into_iter().for_each(|class| cluster.insert_storage_class(class));
     volumes.into_iter().for_each(|volume| cluster.insert_volume(volume));
     claims.into_iter().for_each(|claim| cluster.insert_claim(claim));
+    pods.iter().filter(|other| other.uid() != pod.uid()).for_each(|other| cluster.insert_pod(other.clone()));
+    Some(BTreeMap::from_iter(cluster.rejections(Arc::new(pod.clone())).ok()?))
+}
+
+async fn obstacles(reader: &mut Reader<'_>, pod: &Pod) -> Option<Vec<(Str, Option<Obstacle>)>> {
+    let nodes = reader.list::<Node>("").await?;
+    let pods = reader.list::<Pod>("").await?;
+    let rejections = rejections(reader, pod, &nodes, &pods).await?;
     let mut on_node: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
     for other in pods.iter().filter(|other| !other.is_terminal() && other.uid() != pod.uid()) {
         on_node.entry(&other.spec.node_name).or_default().push(other);
-        cluster.insert_pod(other.clone());
     }
-    let rejections = BTreeMap::from_iter(cluster.rejections(Arc::new(pod.clone())).ok()?);
     let obstacle = |node: &Node| {
         let others = on_node.get(node.name()).map_or(&[][..], Vec::as_slice);
         let all = rejections.get(node.name())?.iter().map(|reason| describe(reason, pod, node, others));
@@ -149,7 +195,7 @@ fn describe(reason: &str, pod: &Pod, node: &Node, others: &[&Pod]) -> Obstacle {
             format!("{}{}{}:{}", taint.key, if taint.value.is_empty() { "" } else { "=" }, taint.value, taint.effect)
         });
         let taints = text::list(taints);
-        match crate::node::not_ready(node) {
+        match node::not_ready(node) {
             Some(_) => (format!("it is not Ready, and has the taint {taints}"), "Repair the nodes that are not Ready."),
             None => (format!("the pod does not tolerate {taints}"), "Give the pod a toleration, or remove the taint."),
         }

@@ -6,10 +6,13 @@ use std::{
 };
 
 use super::RootCause;
-use crate::{Finding, printable, severity::CHOSEN, text, webhook};
+use crate::{
+    Finding, node, pod::scheduling::NO_OTHER_NODE, printable, severity::CHOSEN, stranded::STRANDED, text, webhook,
+};
 
 /// These only follow from the finding before them, if there is one.
-const CONSEQUENCES: [&str; 4] = ["JobFailed", "NoEndpoints", "NotReady", "RolloutStuck"];
+const CONSEQUENCES: [&str; 7] =
+    ["JobFailed", "NoEndpoints", NO_OTHER_NODE, "NotReady", "RolloutStuck", "RunsSkipped", STRANDED];
 /// Their sentence names who needs the object, but the cause is the same for all.
 const MISSING: [&str; 4] = ["MissingClaim", "MissingConfigMap", "MissingSecret", "MissingService"];
 
@@ -41,6 +44,11 @@ impl Causes {
             }
             self.all[position].affected.extend(chain);
         }
+    }
+
+    /// The causes that are a node which is not Ready.
+    pub fn nodes(&mut self) -> impl Iterator<Item = &mut RootCause> {
+        self.all.iter_mut().filter(|cause| cause.reason == node::NOT_READY)
     }
 
     pub fn finish(self) -> Vec<RootCause> {

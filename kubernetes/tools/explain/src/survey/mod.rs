@@ -16,11 +16,11 @@ use self::causes::Causes;
 use crate::{
     Error, Finding, ObjectRef, configuration, events,
     explanation::{is_warning, through},
-    kinds, object, pod, printable,
+    kinds, machine, object, pod, printable,
     question::is_name,
     reader::Reader,
     severity::{ORDINARY, is_fault},
-    text,
+    stranded, text,
     traffic::probe,
 };
 
@@ -108,6 +108,7 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
             }
         }
     }
+    describe_silent_nodes(&mut reader, namespace, &mut causes).await;
     checked.extend(reader.evidence.iter().filter(|it| it.starts_with("connections")).cloned());
 
     let mut guesses = Causes::default();
@@ -134,6 +135,16 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
         not_checked: reader.not_checked.iter().map(|line| printable(line)).collect(),
         not_tried: reader.untried.iter().map(|line| printable(line)).collect(),
     })
+}
+
+/// A cause has the details of the first object that it affects. A silent node gets its own, with all its claims.
+async fn describe_silent_nodes(reader: &mut Reader<'_>, namespace: &str, causes: &mut Causes) {
+    for cause in causes.nodes() {
+        let name = &cause.object.name;
+        if let Some(own) = machine::named(reader, name).await.filter(|own| own.cause == cause.cause) {
+            cause.details = own.with(stranded::on_node(reader, name, namespace).await).details;
+        }
+    }
 }
 
 /// Returns what was checked.

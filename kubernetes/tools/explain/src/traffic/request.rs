@@ -7,7 +7,7 @@ use http::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Response, Url, redirect::Policy};
 use schema::{Object, ObjectExt as _};
 
-use crate::{Error, Finding, explanation::REQUEST_REFUSED, reader::Reader, text::list};
+use crate::{Error, Finding, explanation::REQUEST_REFUSED, machine, reader::Reader, text::list};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const QUOTED_CHARS_MAX: usize = 200;
@@ -25,10 +25,14 @@ pub async fn finding(
     let mut address: Option<IpAddr> = None;
     let mut detour: Option<String> = None;
     let own = addresses(object);
+    let mut tried =
+        Vec::from_iter(url.host_str().and_then(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().ok()));
     if let Some((name, first)) = url.domain().zip(own.first()) {
         if let Ok(found) = tokio::net::lookup_host((name, 0)).await {
-            detour = describe_detour(name, &Vec::from_iter(found.map(|it| it.ip())), &own);
+            tried.extend(found.map(|it| it.ip()));
+            detour = describe_detour(name, &tried, &own);
         } else {
+            tried.push(*first);
             address = Some(*first);
             reader.not_tried(format!("the name {name}, which does not resolve here (the request went to {first})"));
         }
@@ -41,11 +45,12 @@ pub async fn finding(
             reader.tries_ports = connects;
             let error: &(dyn std::error::Error + 'static) = &*error;
             let root = std::iter::successors(Some(error), |error| error.source()).last().map(ToString::to_string);
-            return Ok(Some(
-                Finding::new("RequestFailed", format!("{request} fails from this machine."), "")
-                    .with(root)
-                    .with(detour),
-            ));
+            let cause = format!("{request} fails from this machine.");
+            let finding = match machine::at_address(reader, &tried).await {
+                Some(silent) => silent.with([cause]),
+                None => Finding::new("RequestFailed", cause, ""),
+            };
+            return Ok(Some(finding.with(root).with(detour)));
         }
     };
     let status = response.status();

@@ -14,7 +14,7 @@ use crate::{
     Finding, ObjectRef,
     events::{self, Events},
     explanation::Diagnosis,
-    pod,
+    machine, pod,
     reader::Reader,
     text,
 };
@@ -168,6 +168,7 @@ pub async fn without_endpoints(reader: &mut Reader<'_>, service: &Service, port:
     };
     if pods.iter().all(|pod| pod.is_deleted())
         && let Some(finding) = workload_without_pods(reader, service).await
+        && (finding.reason == SCALED_TO_ZERO || machine::of_pods(reader, &pods).await.is_empty())
     {
         return vec![finding];
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use api_types::{
     ApiObject,
-    apps::{Deployment, DeploymentConditionType, ReplicaSet},
+    apps::{Deployment, DeploymentConditionType, DeploymentStrategyType, ReplicaSet},
     meta::ConditionStatus,
 };
 
@@ -30,8 +30,9 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
     sets.sort_by_key(|set| Reverse(set.annotation(REVISION).and_then(|revision| revision.parse::<i64>().ok())));
     let mut findings = Vec::new();
     let mut is_new_set_faulty = false;
+    let is_awaited = deployment.spec.strategy.type_ == DeploymentStrategyType::Recreate && status.replicas < wanted;
     for set in &sets {
-        let of_set = sets::replica_set(reader, set).await.findings;
+        let of_set = sets::replica_set(reader, set, is_awaited).await.findings;
         // A fault of the old pods may be what the rollout repairs.
         is_new_set_faulty |= set.annotation(REVISION) == deployment.annotation(REVISION) && has_fault(&of_set);
         findings.extend(through(&ObjectRef::of(&**set), of_set));
@@ -41,7 +42,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
     if findings.is_empty() && is_replacing && status.ready_replicas < wanted {
         findings.push(waits_for_old_pods());
     }
-    Replicas { wanted, existing: status.replicas, ready: status.ready_replicas }.diagnosis(findings)
+    Replicas::new(wanted, status.replicas, status.ready_replicas).diagnosis(findings)
 }
 
 fn rollout(deployment: &Deployment, is_new_set_faulty: bool) -> Option<Finding> {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api_types::{
     ApiObject, Condition as _,
-    batch::{ConcurrencyPolicy, CronJob, Job, JobConditionType},
+    batch::{ConcurrencyPolicy, CronJob, Job, JobConditionType, PodReplacementPolicy},
     core::{Pod, PodPhase, RestartPolicy},
 };
 use schema::cron::{Schedule, time_zone};
@@ -14,7 +14,7 @@ use crate::{
     Finding, ObjectRef,
     events::{self, Events},
     explanation::{Diagnosis, through},
-    pod,
+    machine, pod,
     reader::Reader,
     text,
 };
@@ -34,11 +34,18 @@ pub async fn diagnose(reader: &mut Reader<'_>, job: &Job) -> Diagnosis {
         return Diagnosis { state: "it is suspended".into(), findings: vec![suspended(&this)] };
     }
     let mut pods = reader.owned::<Pod>(job, job.spec.selector.as_deref()).await.unwrap_or_default();
+    let left_behind = machine::take_left_behind(reader, &mut pods).await;
     pods.retain(|pod| !pod.is_deleted());
     if failure.is_none() {
         let retried = take_retried(&mut pods);
         let hints = pod::group::findings(reader, &retried).await;
         reader.hint(&this, hints);
+    }
+    if failure.is_some() || status.active == 0 || job.spec.pod_replacement_policy == Some(PodReplacementPolicy::Failed)
+    {
+        pods.splice(..0, left_behind);
+    } else {
+        machine::hint_replaced(reader, &this, &left_behind).await;
     }
     let mut findings = pod::group::findings(reader, &pods).await;
     if let Some(failure) = failure {

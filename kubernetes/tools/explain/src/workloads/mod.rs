@@ -8,7 +8,7 @@ pub mod sets;
 
 use api_types::{ApiObject, core::Pod, meta::LabelSelector};
 
-use crate::{Finding, events::Events, explanation::Diagnosis, pod, reader::Reader, text};
+use crate::{Finding, ObjectRef, events::Events, explanation::Diagnosis, machine, pod, reader::Reader, text};
 
 /// A pod that is this far past its grace period is stuck, and no longer part of a normal rollout.
 const OVERDUE_SECONDS: i64 = 30;
@@ -21,9 +21,15 @@ struct Replicas {
     wanted: i32,
     existing: i32,
     ready: i32,
+    /// Whether a rollout waits until the terminating pods are gone.
+    is_awaited: bool,
 }
 
 impl Replicas {
+    fn new(wanted: i32, existing: i32, ready: i32) -> Self {
+        Self { wanted, existing, ready, is_awaited: false }
+    }
+
     /// If pods are missing and no check has found a reason, the counts themselves are the finding.
     fn diagnosis(self, mut findings: Vec<Finding>) -> Diagnosis {
         let state = format!("{} of {} ready", self.ready, text::count(self.wanted, "pod"));
@@ -45,11 +51,17 @@ async fn replicated(
 ) -> Vec<Finding> {
     let mut pods = reader.owned::<Pod>(owner, selector).await.unwrap_or_default();
     let is_replacing = pods.iter().any(|pod| pod.is_deleted());
+    let left_behind = machine::take_left_behind(reader, &mut pods).await;
     // Pods that have been replaced, such as evicted ones, stay for a while.
     pods.retain(|pod| match pod.is_deleted() {
         true => text::seconds_since(pod.metadata.deletion_timestamp) > OVERDUE_SECONDS,
         false => !pod.is_terminal() || replicas.ready < replicas.wanted,
     });
+    if replicas.ready < replicas.wanted || replicas.is_awaited {
+        pods.splice(..0, left_behind);
+    } else {
+        machine::hint_replaced(reader, &ObjectRef::of(owner), &left_behind).await;
+    }
     let mut findings = pod::group::findings(reader, &pods).await;
     // A StatefulSet creates no pod while an earlier one is not ready, so a refusal from before that is out of date.
     let waits = owner.kind() == "StatefulSet" && !findings.is_empty();

@@ -10,10 +10,11 @@ use api_types::{
 use super::{ROLLOUT_STUCK, Replicas, admission, has_fault, not_observed, replicated};
 use crate::{Finding, ObjectRef, explanation::Diagnosis, reader::Reader, text};
 
-pub async fn replica_set(reader: &mut Reader<'_>, set: &ReplicaSet) -> Diagnosis {
+/// `is_awaited` says that its Deployment starts no pod until the terminating ones are gone.
+pub async fn replica_set(reader: &mut Reader<'_>, set: &ReplicaSet, is_awaited: bool) -> Diagnosis {
     let status = &set.status;
     let wanted = set.spec.replicas.unwrap_or(1);
-    let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas };
+    let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas, is_awaited };
     // The condition outlives the event that has the same message, and ends with the problem.
     let mut findings =
         replicated(reader, set, set.spec.selector.as_deref(), Replicas { existing: wanted, ..replicas }).await;
@@ -25,7 +26,7 @@ pub async fn replica_set(reader: &mut Reader<'_>, set: &ReplicaSet) -> Diagnosis
 pub async fn replication_controller(reader: &mut Reader<'_>, controller: &ReplicationController) -> Diagnosis {
     let wanted = controller.spec.replicas.unwrap_or(1);
     let status = &controller.status;
-    let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas };
+    let replicas = Replicas::new(wanted, status.replicas, status.ready_replicas);
     let selector = LabelSelector { match_labels: controller.spec.selector.clone(), ..LabelSelector::default() };
     replicas.diagnosis(replicated(reader, controller, Some(&selector), replicas).await)
 }
@@ -34,12 +35,12 @@ pub async fn stateful_set(reader: &mut Reader<'_>, set: &StatefulSet) -> Diagnos
     let wanted = set.spec.replicas.unwrap_or(1);
     let status = &set.status;
     let selector = set.spec.selector.as_deref();
-    let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas };
+    let replicas = Replicas::new(wanted, status.replicas, status.ready_replicas);
     let mut findings = replicated(reader, set, selector, replicas).await;
     if has_fault(&findings) {
         let pods = reader.owned::<Pod>(set, selector).await.unwrap_or_default();
         let is_outdated = |pod: &Pod| pod.label("controller-revision-hash") != Some(status.update_revision.as_str());
-        if let Some(pod) = pods.iter().find(|pod| !pod.is_ready() && is_outdated(pod)) {
+        if let Some(pod) = pods.iter().find(|pod| !pod.is_ready() && !pod.is_deleted() && is_outdated(pod)) {
             let cause = "A pod of an earlier template is not ready, and a StatefulSet waits for it before any update.";
             let pod = ObjectRef::of(&**pod);
             let next = format!("If the current template solves its problem, run {}.", pod.kubectl("delete"));
@@ -56,7 +57,7 @@ pub async fn stateful_set(reader: &mut Reader<'_>, set: &StatefulSet) -> Diagnos
 pub async fn daemon_set(reader: &mut Reader<'_>, set: &DaemonSet) -> Diagnosis {
     let wanted = set.status.desired_number_scheduled;
     let status = &set.status;
-    let replicas = Replicas { wanted, existing: status.current_number_scheduled, ready: status.number_ready };
+    let replicas = Replicas::new(wanted, status.current_number_scheduled, status.number_ready);
     let mut findings = replicated(reader, set, set.spec.selector.as_deref(), replicas).await;
     if status.observed_generation < set.metadata.generation {
         findings.push(not_observed());
