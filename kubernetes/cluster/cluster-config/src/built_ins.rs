@@ -20,6 +20,7 @@ pub enum BuiltIn {
     Metrics,
     LocalPath,
     Ingress,
+    Failover,
 }
 
 impl fmt::Display for BuiltIn {

@@ -92,7 +92,7 @@ async fn settle(
     if is_replaced {
         stored_cluster::revoke_enrollment(store).await?;
     }
-    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, &stored, store, &node).await?;
+    node.virtual_ip = virtual_ip::resolve(options, &stored, store, &node).await?;
     Ok((node, installer))
 }
 

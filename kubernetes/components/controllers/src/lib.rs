@@ -49,7 +49,7 @@ mod workloads;
 
 pub use auth::{certificates::CertificateOptions, tokens::KeyError};
 pub use controller_manager::{Error, Options, account_client, known_controllers, run};
-pub use nodes::{CidrError, NodeOptions};
+pub use nodes::{CidrError, NodeOptions, report_silent_machines};
 pub use runner::{Counter, leads};
 pub use tuning::Tuning;
 pub use volumes::{VolumeOptions, local_path_class};

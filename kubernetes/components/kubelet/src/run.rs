@@ -8,6 +8,7 @@ use std::{
 };
 
 use api_client::{Client, EventRecorder, Informer, Kind, Selection};
+use api_types::{ApiObject as _, core::Pod};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,6 +36,7 @@ use crate::{
 const TERMINATION_QUEUE: usize = 64;
 /// How often the node's address and the runtime's cgroup driver are checked.
 const RECHECK: Duration = Duration::from_secs(5);
+const CURRENT_RECHECK: Duration = Duration::from_millis(200);
 
 /// What the program around the kubelet adds to it. The default adds nothing.
 #[derive(Clone, Default)]
@@ -44,6 +46,8 @@ pub struct Embedding {
     pub images: Images,
     /// Gives the holders of its clones access to this kubelet's pods.
     pub volumes: LocalVolumes,
+    /// Becomes true once the API server shows no pod as ready that has not survived a reboot.
+    pub is_current: watch::Sender<bool>,
 }
 
 /// Runs the kubelet until `stop` is cancelled. Containers keep running after that.
@@ -92,6 +96,20 @@ async fn outdated(options: &Options, runtime: &runtime::Runtime, addresses: &[Ip
             return info!("the runtime's cgroup driver has changed");
         }
     }
+}
+
+/// Sets `is_current` when each pod that the API server shows as ready is so, at the same address.
+async fn report_current(host: &host::Host, is_current: &watch::Sender<bool>) {
+    host.pods.synced().await;
+    let is_true = |stored: &Arc<Pod>| {
+        let own = host.status_cache.find(stored.namespace(), stored.name()).map(|own| own.borrow().clone());
+        !stored.is_ready() || own.is_some_and(|own| own.is_ready() && own.status.pod_ip == stored.status.pod_ip)
+    };
+    while !host.pods.list("").iter().all(is_true) {
+        // Either side may change, and this ends within the first seconds.
+        tokio::time::sleep(CURRENT_RECHECK).await;
+    }
+    is_current.send_replace(true);
 }
 
 async fn run_parts(
@@ -241,6 +259,7 @@ async fn run_parts(
             volume::workspace::run(&host.options),
             local_volumes::finish_interrupted(&host),
             host.dra.run(),
+            report_current(&host, &embedding.is_current),
             log::rotate_logs(host.clone()),
             eviction::run(host.clone(), stats.clone(), pressure_sender),
             shutdown::run(host.clone(), shutdown),

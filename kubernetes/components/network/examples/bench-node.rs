@@ -9,6 +9,7 @@ use api_client::{BoxError, ClientConfig};
 use network::{
     dns::{self, detached},
     policies::{self, Gate, PodSource},
+    reachability::Reachability,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +38,7 @@ async fn main() -> Result<(), BoxError> {
         }
         "dns" => {
             let (reader, writer) = tokio::io::simplex(1 << 16);
-            tokio::spawn(async move { detached::feed(&client, writer).await });
+            tokio::spawn(async move { detached::feed(&client, Reachability::default().avoided(), writer).await });
             detached::serve(dns::Options::new([127, 0, 0, 1].into()), reader, Path::new("dns.lock"), stop).await?;
         }
         _ => return Err(format!("unknown part {part}").into()),

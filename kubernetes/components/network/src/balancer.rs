@@ -2,13 +2,12 @@
 //!
 //! The controller in this file writes them into the Services' status: the nodes' own (`nodes`), or one from the `pool`
 //! (`allocate`), by the Service's `request` and the rules for `sharing`. On every node, the `announcer` holds the pool
-//! addresses that it wins in the `election` among the `candidates`. The service proxy forwards the traffic in both cases.
+//! addresses that it wins in the link's election among the `candidates`. The service proxy forwards the traffic in both cases.
 
 mod allocate;
 mod announcer;
 mod candidates;
 mod changes;
-mod election;
 mod nodes;
 mod pool;
 mod request;

@@ -3,6 +3,8 @@
 //! The kernel gets the address with a lifetime of seconds, so a holder that is killed or frozen loses it by itself. It
 //! is a deprecated host address without a route, which the kernel does not choose as a source.
 
+mod contender;
+pub(crate) mod election;
 mod neighbours;
 
 use std::{
@@ -15,6 +17,7 @@ use std::{
 use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub use self::contender::Contender;
 pub(crate) use self::neighbours::Neighbours;
 use crate::{
     Error,
@@ -25,6 +28,9 @@ use crate::{
     },
 };
 
+/// How long an address stays without a renewal, if its machine can serve without `rudder`: longer than a restart takes,
+/// and shorter than a silent node stays Ready.
+pub const LIFETIME: Duration = Duration::from_secs(30);
 /// How long another machine has to answer ARP or neighbour discovery.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 const DISCARD_PORT: u16 = 9;
@@ -67,17 +73,24 @@ impl FloatingAddress {
         (self.interface, Family::of(self.address), self.mac)
     }
 
-    /// Whether another machine has the address now.
-    pub async fn is_in_use(&self) -> Result<bool, Error> {
-        let address = self.address.to_string();
-        exec::run("ip", &["neighbour", "flush", "to", &address], "").await?;
-        // Any packet makes the kernel resolve the address. If none can be sent, the table stays empty.
-        let any: IpAddr =
-            if self.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let _ = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (self.address, DISCARD_PORT)));
+    /// Whether another machine has the address now, apart from those whose own addresses are `known`.
+    pub async fn is_in_use(&self, known: &[IpAddr]) -> Result<bool, Error> {
+        exec::run("ip", &["neighbour", "flush", "to", &self.address.to_string()], "").await?;
+        // Any packet makes the kernel resolve an address. If none can be sent, the table stays empty.
+        for address in known.iter().chain([&self.address]) {
+            let any: IpAddr =
+                if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            let _ = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (*address, DISCARD_PORT)));
+        }
         tokio::time::sleep(PROBE_TIME).await;
-        let neighbours = links::listing("ip", &["neighbour", "show", "to", &address]).await?;
-        Ok(neighbours.iter().any(|neighbour| neighbour.get("lladdr").is_some()))
+        let neighbours = links::listing("ip", &["neighbour", "show"]).await?;
+        let macs = |addresses: &[IpAddr]| {
+            let is_listed = |text: &str| text.parse().is_ok_and(|address| addresses.contains(&address));
+            let entries = neighbours.iter().filter(|entry| entry["dst"].as_str().is_some_and(is_listed));
+            Vec::from_iter(entries.filter_map(|entry| entry.get("lladdr")))
+        };
+        let known = macs(known);
+        Ok(macs(&[self.address]).iter().any(|mac| !known.contains(mac)))
     }
 
     /// Adds the address or extends its lifetime, so that it is gone after `limit` at the latest.

@@ -7,6 +7,7 @@
 //! | [`dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
 //! | [`policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces, Nodes |
 //! | [`balancer`] | [`balancer::run`], [`balancer::announce`] | the cloud provider's service controller, or MetalLB | Services, EndpointSlices, Nodes |
+//! | [`reachability`] | [`reachability::Reachability::run`] | none | Nodes, EndpointSlices |
 //!
 //! `node` drives `pod_network` (the CNI configuration and masquerading), `routes` (to other nodes: direct, VXLAN or
 //! WireGuard), `host_ports`, `perimeter` (what others may reach) and `firewall`. [`floating`] holds and announces an
@@ -21,7 +22,7 @@
 //! node
 //! firewall, perimeter, balancer
 //! services, dns, policies, routes, host_ports, floating, api_connections
-//! pod_network
+//! pod_network, reachability
 //! objects (accessors for API objects), settings (ConfigMaps), budget (limits for each namespace)
 //! kernel (nftables, ip, iptables, conntrack, netlink, sysctls), http, retry
 //! error
@@ -50,6 +51,7 @@ mod objects;
 mod perimeter;
 mod pod_network;
 pub mod policies;
+pub mod reachability;
 mod remove;
 mod retry;
 mod routes;

@@ -80,6 +80,7 @@ fn main() -> ExitCode {
             traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
             traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
             traffic::pods_do_not_notice_that_rudder_is_away,
+            traffic::machine_loss::a_site_heals_after_a_power_cut_and_outlives_the_majority,
             volume_backups::a_claim_is_backed_up_moved_and_restored_on_a_new_machine,
             volume_rollbacks::a_claim_keeps_its_present_data,
             backups::one_server_has_history_undelete_and_restore,

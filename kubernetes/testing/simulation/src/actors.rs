@@ -11,6 +11,8 @@ pub const HOST_PREFIX: &str = "server-";
 /// The actor for the informers, the leader election, and the controller that has no service account.
 pub const MANAGER: &str = "kube-controller-manager";
 pub const SCHEDULER: &str = "kube-scheduler";
+/// A server that reports the machines that do not answer it.
+pub const WITNESS: &str = "witness";
 /// Controllers and scheduler share this Lease, since they share their informers.
 pub const LEASE: &str = "kube-controller-manager";
 

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    actors::{LEASE, MANAGER, SCHEDULER, USER},
+    actors::{LEASE, MANAGER, SCHEDULER, USER, WITNESS},
     kubelet, link,
     processes::ControlPlane,
     world::{World, tell},
@@ -19,7 +19,7 @@ const SERVICE_CIDR: &str = "10.96.0.0/24";
 
 /// Each actor's token is its name. All have the permissions that they have in a real cluster.
 fn token_file() -> String {
-    let mut lines = vec![format!("{USER},{USER},,system:masters")];
+    let mut lines = Vec::from([USER, WITNESS].map(|name| format!("{name},{name},,system:masters")));
     lines.extend([MANAGER, SCHEDULER].map(|name| format!("{name},system:{name},")));
     lines.extend(kubelet::NODES.map(|name| format!("{name},system:node:{name},,system:nodes")));
     lines.extend(

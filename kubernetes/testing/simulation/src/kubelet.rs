@@ -24,6 +24,7 @@ use crate::{
     host, link,
     machine::{Machine, State},
     objects::{is_terminal, volumes_of},
+    witness,
     world::{World, tell},
 };
 
@@ -41,6 +42,7 @@ pub fn set_state(world: &'static World, name: &str, state: State) {
     if state == State::PoweredOff {
         machine.powered_off.cancel();
         machine.running.clear();
+        world.history.lock().powered_off.insert(name.to_owned());
     } else if machine.state == State::PoweredOff {
         machine.powered_off = CancellationToken::new();
         let kubelet = run(world, name.to_owned(), machine.powered_off.clone());
@@ -48,7 +50,7 @@ pub fn set_state(world: &'static World, name: &str, state: State) {
     }
     machine.state = state;
     let mut disturbances = world.disturbances.lock();
-    if state == State::Running {
+    if matches!(state, State::Running | State::Firewalled) {
         disturbances.cut_off.remove(name);
     } else {
         world.history.lock().had_outage = true;
@@ -102,7 +104,7 @@ async fn run(world: &'static World, name: String, powered_off: CancellationToken
             }
         }
     };
-    tokio::join!(sync, renew_lease(&client, &name));
+    tokio::join!(sync, renew_lease(&client, &name), witness::run(world, &name));
 }
 
 fn node_conditions() -> Vec<Object> {
@@ -118,7 +120,7 @@ fn node_conditions() -> Vec<Object> {
 
 async fn renew_lease(client: &Client, name: &str) {
     loop {
-        let spec = json!({"holderIdentity": name, "renewTime": time::format_micro(time::now())});
+        let spec = json!({"holderIdentity": name, "leaseDurationSeconds": 4 * LEASE_PERIOD.as_secs(), "renewTime": time::format_micro(time::now())});
         let mut renewed = client.patch(&LEASES, "kube-node-lease", name, &Patch::Merge(json!({"spec": spec}))).await;
         if renewed.as_ref().is_err_and(Error::is_not_found) {
             let lease = json!({"metadata": {"namespace": "kube-node-lease", "name": name}, "spec": spec});

@@ -11,6 +11,8 @@ pub enum State {
     Running,
     /// The containers go on, but the kubelet cannot reach the API server.
     CutOff,
+    /// The kubelet works, but the servers' probes get no answer.
+    Firewalled,
     #[default]
     PoweredOff,
 }

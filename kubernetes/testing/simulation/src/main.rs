@@ -19,7 +19,7 @@
 //! | `faults` | what goes wrong; `schedule` says when, and `disturbances` what is in effect |
 //! | `invariants` | what must hold after every write |
 //! | `control_plane` | starts the product's components; `processes` holds and crashes them |
-//! | `kubelet` | the simulated nodes; `machine` has their state |
+//! | `kubelet` | the simulated nodes; `machine` has their state, and `witness` their votes as servers |
 //! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it, and `in_flight` finds the author of a write |
 //! | `world` | the state that all of these share; `objects` has the stored objects |
 //! | `actors` | the names of those who send requests, and which host leads |
@@ -49,6 +49,7 @@ mod run;
 mod scene;
 mod schedule;
 mod store;
+mod witness;
 mod world;
 
 use std::{io, num::NonZero, path::PathBuf, process::ExitCode, sync::atomic::Ordering::Relaxed};

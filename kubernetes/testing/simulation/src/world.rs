@@ -1,7 +1,7 @@
 //! The state of one simulation. Every write to the store passes through [`World::commit`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
     hash::{DefaultHasher, Hash, Hasher},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -50,6 +50,8 @@ pub struct World {
     pub in_flight: Mutex<InFlight>,
     pub control_plane: ControlPlane,
     pub machines: Mutex<BTreeMap<String, Machine>>,
+    /// The nodes that probe the others.
+    pub servers: watch::Sender<BTreeSet<String>>,
     pub schedule: Mutex<Schedule>,
     pub disturbances: Mutex<Disturbances>,
     pub requests: Mutex<Requests>,
@@ -169,7 +171,7 @@ fn difference(change: &Change) -> String {
     let mut changed = Vec::new();
     for part in ["metadata", "spec", "status"] {
         let fields = [old, new].map(|object| object[part].as_object().into_iter().flat_map(|fields| fields.keys()));
-        let fields: std::collections::BTreeSet<_> = fields.into_iter().flatten().collect();
+        let fields: BTreeSet<_> = fields.into_iter().flatten().collect();
         let differing = fields.into_iter().filter(|field| old[part][field] != new[part][field]);
         let shown = differing.filter(|field| *field != "resourceVersion");
         changed.extend(shown.map(|field| format!("{part}.{field}={}", new[part][field])));

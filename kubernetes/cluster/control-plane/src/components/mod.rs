@@ -154,6 +154,15 @@ pub fn start(
         async move { stop.run_until_cancelled(kept).await.unwrap_or(Ok(())) }
     });
 
+    let witness = (setup.clone(), node.name.clone(), node.reachability.silent());
+    supervisor.spawn("silent machines", move |stop| {
+        let (client, name, silent) = witness.clone();
+        async move {
+            stop.run_until_cancelled(controllers::report_silent_machines(client, &name, silent)).await;
+            anyhow::Ok(())
+        }
+    });
+
     let dns = network::dns::Options {
         addresses: node.ranges.dns_addresses()?,
         domain: node.ranges.cluster_domain.clone(),

@@ -15,13 +15,16 @@ use std::{
 use anyhow::{Context as _, bail};
 use api_client::{Client, metrics::Pages};
 use host::{families::PerFamily, privileges};
-use network::dns::{Options, Resolvers, detached};
+use network::{
+    dns::{Options, Resolvers, detached},
+    reachability::Machines,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     net::{UnixStream, unix::pipe},
     process::Command,
     signal::unix::{SignalKind, signal},
-    sync::oneshot,
+    sync::{oneshot, watch},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +43,7 @@ const MAX_LINE_BYTES: u64 = 4096;
 ///
 /// `resolv_conf` is the kubelet's. As CoreDNS does, the process forwards to the servers in that file.
 pub async fn run(
-    client: Client,
+    (client, avoided): (Client, watch::Receiver<Machines>),
     addresses: Vec<IpAddr>,
     domain: String,
     resolv_conf: Option<PathBuf>,
@@ -86,7 +89,7 @@ pub async fn run(
     };
     let feed = async {
         // The pipe breaks when the process ends, and its log has the cause.
-        let _ = detached::feed(&client, input).await;
+        let _ = detached::feed(&client, avoided, input).await;
         std::future::pending().await
     };
     let redirected = async {

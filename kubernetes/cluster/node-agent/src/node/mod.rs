@@ -27,7 +27,8 @@ use host::{
     families::{Family, HasFamily as _, PerFamily},
     supervisor::Supervisor,
 };
-use network::{NodeNetwork, policies::PodSource};
+use network::{NodeNetwork, policies::PodSource, reachability::Reachability};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{built_ins::BuiltIns, keys::run_kubelet, volumes, wireguard};
@@ -47,6 +48,7 @@ pub struct Node {
     /// A worker's handler for servers that send their address.
     pub kubelet_extension: Option<kubelet::Extension>,
     pub built_ins: BuiltIns,
+    pub reachability: Reachability,
     options: NodeOptions,
 }
 
@@ -98,6 +100,7 @@ impl Node {
             kubelet,
             kubelet_extension: None,
             built_ins: BuiltIns::default(),
+            reachability: Reachability::default(),
             options: options.clone(),
         })
     }
@@ -143,12 +146,14 @@ impl Node {
             let reset = network::api_connections::reset_stale(client.clone(), api);
             stop.run_until_cancelled_owned(reset).map(|_| anyhow::Ok(()))
         });
+        let is_current = self.start_probes(supervisor, &proxy);
         let pages = Pages::default();
         let services = network::services::Options {
             metrics_pages: pages.clone(),
             pod_ranges: cluster_cidr.to_vec(),
             service_ranges: service_cidr.to_vec(),
             reserves_ports: true,
+            avoided: self.reachability.avoided(),
             ..proxy_options(&self.options.parts.proxy_arg, &self.name)?
         };
         let switches = built_ins.clone();
@@ -178,10 +183,13 @@ impl Node {
             ranges: [cluster_cidr.to_vec(), service_cidr.to_vec()].concat(),
             cluster_domain: cluster_domain.clone(),
             virtual_ip: self.virtual_ip,
+            avoided: self.reachability.avoided(),
         };
         let resolv_conf = kubelet.resolv_conf.clone();
+        let avoided = self.reachability.avoided();
         let run = move |stop| {
-            dns::run(network.clone(), dns.clone(), cluster_domain.clone(), resolv_conf.clone(), pages.clone(), stop)
+            let sources = (network.clone(), avoided.clone());
+            dns::run(sources, dns.clone(), cluster_domain.clone(), resolv_conf.clone(), pages.clone(), stop)
         };
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
@@ -220,8 +228,12 @@ impl Node {
             isolation::run(tasks.map(|_| anyhow::Ok(())))
         });
 
-        let embedding =
-            kubelet::Embedding { extension: self.kubelet_extension.clone(), images, volumes: local_volumes };
+        let embedding = kubelet::Embedding {
+            extension: self.kubelet_extension.clone(),
+            images,
+            volumes: local_volumes,
+            is_current,
+        };
         supervisor.spawn("kubelet", move |stop| {
             let client = node.clone();
             let embedding = embedding.clone();
@@ -230,6 +242,26 @@ impl Node {
             })
         });
         Ok(())
+    }
+
+    /// Starts to probe the other machines. Returns the flag by which the kubelet lets them send traffic here again.
+    fn start_probes(&self, supervisor: &mut Supervisor, client: &Client) -> watch::Sender<bool> {
+        let (sender, is_current) = watch::channel(false);
+        let shared = (self.clone(), client.clone(), is_current);
+        let run = move |stop: CancellationToken| {
+            let (node, client, is_current) = shared.clone();
+            async move {
+                let running = node.reachability.run(&client, (&node.name, node.address), is_current);
+                stop.run_until_cancelled(running).await.transpose().map(drop)
+            }
+        };
+        let reachability = self.reachability.clone();
+        let remove = move || {
+            let reachability = reachability.clone();
+            async move { reachability.remove().await }
+        };
+        supervisor.spawn("failover", self.built_ins.switch(BuiltIn::Failover, run, remove));
+        sender
     }
 
     /// Runs the pod network, with the CNI directories that the runtime uses.

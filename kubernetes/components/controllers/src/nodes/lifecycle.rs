@@ -1,7 +1,9 @@
 //! The node lifecycle controller (`nodelifecycle/node_lifecycle_controller.go`). When a node's heartbeats stop, its
 //! conditions become `Unknown` and its pods not ready. Taints follow from the conditions.
+//!
+//! Unlike upstream, it does not wait for the grace period if the servers agree that the machine is gone.
 
-use api_client::{Key, Patch};
+use api_client::{Delta, Key, Patch};
 use api_types::{
     ApiObject, BuiltIn, Json, Labels, List, MicroTime, Time,
     coordination::Lease,
@@ -11,7 +13,12 @@ use api_types::{
 use serde_json::json;
 use time::{Duration, OffsetDateTime};
 
-use super::{NodeOptions, is_ready, taints, zones::Zones};
+use super::{
+    LEASE_NAMESPACE, NodeOptions, is_lost, is_ready,
+    silence::{self, MACHINE_LOST},
+    taints,
+    zones::Zones,
+};
 use crate::{
     objects::pods,
     runner::{Controller, Event, Plan, Planned, Read, Step, Stop, View, Watch, Write},
@@ -20,7 +27,6 @@ use crate::{
 
 /// If a check comes later than this after its time, the clock has jumped, and the rest does not age a heartbeat.
 const MAX_LATENESS: Duration = Duration::seconds(5);
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The conditions that the kubelet reports.
 const KUBELET_CONDITIONS: [NodeConditionType; 4] = [
     NodeConditionType::Ready,
@@ -97,7 +103,8 @@ impl NodeHealth {
 
 impl Controller for NodeLifecycle {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each::<Node>(), Watch::cache_only::<Lease>(), Watch::cache_only::<Pod>()]
+        let node_changed = |delta: &Delta<Node>, _: &View| [vec![delta.key()], silence::accused(delta)].concat();
+        vec![Watch::new(node_changed), Watch::cache_only::<Lease>(), Watch::cache_only::<Pod>()]
     }
 
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
@@ -115,14 +122,26 @@ impl Controller for NodeLifecycle {
         if health.age > grace && ready.is_none_or(|ready| ready.status != ConditionStatus::Unknown) {
             health.refresh(node, view)?;
         }
-        let unknown = if health.age > grace { unknown_conditions(node, now) } else { List::new() };
+        let witnesses = confirmed_witnesses(node, view)?;
+        let is_silent = health.age > grace || !witnesses.is_empty();
+        let mut changed = if is_silent { unknown_conditions(node, now) } else { List::new() };
         plan.set_state(health);
-        if !unknown.is_empty() {
+        if witnesses.is_empty() && is_lost(node) {
+            let deletion = json!({"status": {"conditions": [{"type": MACHINE_LOST, "$patch": "delete"}]}});
+            plan.write(Write::patch_status(node, Patch::Strategic(deletion)));
+            return Ok(plan);
+        }
+        if !witnesses.is_empty() && !is_lost(node) {
+            let condition = lost_condition(&witnesses, now);
+            plan.events.push(Event::warning(node, MACHINE_LOST, condition.message.as_str()));
+            changed.push(condition);
+        }
+        if !changed.is_empty() {
             if is_ready(node) {
                 let message = format!("Node {} status is now: NodeNotReady", key.name);
                 plan.events.push(Event::normal(node, "NodeNotReady", message));
             }
-            plan.write(patch_conditions(node, &unknown));
+            plan.write(patch_conditions(node, &changed));
             // Pods and taints are handled when the cache shows the new conditions.
             return Ok(plan);
         }
@@ -143,6 +162,31 @@ impl Controller for NodeLifecycle {
             plan.write(Write::update(node));
         }
         Ok(plan)
+    }
+}
+
+/// Before a machine is declared lost, its Lease is read from the API server, because the informer may lag.
+fn confirmed_witnesses(node: &Node, view: &View) -> Result<Vec<String>, Stop> {
+    let witnesses = silence::witnesses(node, view.get::<Lease>(LEASE_NAMESPACE, node.name()).as_deref(), view);
+    if witnesses.is_empty() || is_lost(node) {
+        return Ok(witnesses);
+    }
+    match view.read(Read::<Lease>::object(LEASE_NAMESPACE, node.name()))? {
+        Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(Vec::new()),
+        response => Ok(silence::witnesses(node, Some(&*response?), view)),
+    }
+}
+
+fn lost_condition(witnesses: &[String], now: OffsetDateTime) -> NodeCondition {
+    let servers = if witnesses.len() == 1 { "server" } else { "servers" };
+    NodeCondition {
+        type_: MACHINE_LOST.into(),
+        status: ConditionStatus::True,
+        reason: "NoAnswer".into(),
+        message: format!("The machine does not answer the {servers} {}.", witnesses.join(", ")).into(),
+        last_heartbeat_time: Some(now.into()),
+        last_transition_time: Some(now.into()),
+        ..NodeCondition::default()
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! | controller | where |
 //! |---|---|
-//! | node-lifecycle | `lifecycle.rs`, with `taints.rs` and `zones.rs` |
-//! | taint-eviction | `taint_eviction.rs` |
+//! | node-lifecycle | `lifecycle.rs`, with `taints.rs`, `zones.rs` and `silence.rs` |
+//! | taint-eviction | `taint_eviction.rs`, with `replaceable.rs` |
 //! | node-ipam | `ipam.rs` |
 //! | pod-garbage-collector | `pod_gc.rs` |
 //! | ttl | `ttl.rs` |
@@ -12,6 +12,8 @@ mod ipam;
 mod lifecycle;
 mod options;
 mod pod_gc;
+mod replaceable;
+mod silence;
 mod taint_eviction;
 mod taints;
 mod ttl;
@@ -31,8 +33,16 @@ pub use ipam::{CidrError, NodeIpam};
 pub use lifecycle::NodeLifecycle;
 pub use options::NodeOptions;
 pub use pod_gc::PodGc;
+pub use silence::report as report_silent_machines;
 pub use taint_eviction::TaintEviction;
 pub use ttl::NodeTtl;
+
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// Whether the servers agree that the node's machine is off or cut off.
+fn is_lost(node: &Node) -> bool {
+    node.status.conditions.is_true(silence::MACHINE_LOST)
+}
 
 /// Whether an administrator has declared that the node is shut down.
 pub fn is_out_of_service(node: &Node) -> bool {

@@ -1,18 +1,22 @@
 //! The taint eviction controller (`tainteviction/taint_eviction.go`): deletes pods from a node with a `NoExecute` taint
 //! that they do not tolerate, or whose `tolerationSeconds` have passed.
+//!
+//! Unlike upstream, it does not wait for the default toleration of a replaceable pod on a lost machine.
 
 use std::{collections::HashMap, time::Duration};
 
 use api_client::{Delta, Key};
 use api_types::{
     ApiObject, Str,
-    core::{Node, Pod, PodConditionType, PodStatus, Taint, TaintEffect},
+    apps::ReplicaSet,
+    core::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodConditionType, PodStatus, Taint, TaintEffect},
     meta::ConditionStatus,
 };
 use time::OffsetDateTime;
 
 use super::{
-    disruption_target, patch_pod_status,
+    disruption_target, is_lost, patch_pod_status,
+    replaceable::is_replaceable,
     taints::{NOT_READY, UNREACHABLE},
 };
 use crate::{
@@ -37,7 +41,13 @@ struct ScheduledEviction {
 
 impl Controller for TaintEviction {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::new(pod_changed), Watch::new(node_changed)]
+        vec![
+            Watch::new(pod_changed),
+            Watch::new(node_changed),
+            Watch::cache_only::<ReplicaSet>(),
+            Watch::cache_only::<PersistentVolumeClaim>(),
+            Watch::cache_only::<PersistentVolume>(),
+        ]
     }
 
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
@@ -58,7 +68,10 @@ impl Controller for TaintEviction {
         let target = pod.status.conditions.find(PodConditionType::DisruptionTarget);
         let has_begun =
             target.is_some_and(|target| target.status == ConditionStatus::True && target.reason == CONDITION_REASON);
-        if !left.is_zero() && !has_begun {
+        // The taint shows that the zone's rate limit has let this node through.
+        let is_abandoned = is_lost(&node) && no_execute_taints(&node).any(|taint| taint.key == UNREACHABLE);
+        let may_stay = !(has_begun || is_abandoned && is_replaceable(pod, view));
+        if !left.is_zero() && may_stay {
             plan.requeue_after(left.min(MAX_REQUEUE_DELAY));
             return Ok(plan);
         }
@@ -90,7 +103,7 @@ fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
 
 fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
     let [old, new] = [&delta.old, &delta.new].map(|node| node.as_deref().into_iter().flat_map(no_execute_taints));
-    if old.eq(new) {
+    if old.eq(new) && delta.old.as_deref().map(is_lost) == delta.new.as_deref().map(is_lost) {
         return Vec::new();
     }
     view.by_index(pods::by_node, delta.object().name()).iter().map(|pod| Key::from_object(&**pod)).collect()

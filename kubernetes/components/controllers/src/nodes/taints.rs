@@ -9,7 +9,10 @@ use api_types::{
 };
 use time::OffsetDateTime;
 
-use super::zones::{Eviction, Zones};
+use super::{
+    is_lost,
+    zones::{Eviction, Zones},
+};
 use crate::{objects::status::until, runner::View};
 
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -81,7 +84,9 @@ fn no_execute(
         _ => return None,
     };
     let is_tainted = node.spec.taints.iter().any(|taint| taint.effect == TaintEffect::NoExecute && is_managed(taint));
-    let wait = time::Duration::try_from(monitor_period + NO_EXECUTE_MARGIN).unwrap_or(time::Duration::MAX);
+    // Machines that die together are declared lost together, without waiting for a check.
+    let spread = if is_lost(node) { NO_EXECUTE_MARGIN } else { monitor_period };
+    let wait = time::Duration::try_from(spread + NO_EXECUTE_MARGIN).unwrap_or(time::Duration::MAX);
     let eviction = match ready.last_transition_time.and_then(|since| until(since.datetime().saturating_add(wait), now))
     {
         Some(delay) if !is_tainted => Eviction::RetryAfter(delay),

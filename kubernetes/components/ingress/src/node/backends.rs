@@ -47,6 +47,10 @@ impl Backends {
         self.wanted.contains_key(service)
     }
 
+    pub fn services(&self) -> impl Iterator<Item = &Key> {
+        self.wanted.keys()
+    }
+
     /// Takes the backends of a new plan.
     pub fn replace(&mut self, backends: BTreeMap<String, Wanted>, read: Read<'_>) -> Changes<String, Backend> {
         let gone = self.resolved.extract_if(.., |name, _| !backends.contains_key(name));

@@ -28,9 +28,10 @@ use api_types::{
 };
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use network::reachability::{self, Machines};
 use serde_json::json;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{sleep, timeout},
 };
 use tracing::{info, warn};
@@ -67,6 +68,8 @@ pub struct Options {
     pub cluster_domain: String,
     /// The address that this server may hold for all of them.
     pub virtual_ip: Option<IpAddr>,
+    /// The machines whose endpoints get requests only if a Service has no others.
+    pub avoided: watch::Receiver<Machines>,
 }
 
 /// Runs until it is dropped, which leaves the process running. `client` has the node's identity. On a server, `reader`
@@ -219,7 +222,11 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, o
     );
     let service_cache = services.cache.clone();
     let slice_cache = slices.cache.clone();
-    let read_service = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
+    let read_service = |key: &Key| {
+        let slices = slice_cache.by_index(by_service, &key.to_string());
+        (service_cache.by_key(key), reachability::avoid(slices, &options.avoided.borrow()))
+    };
+    let mut avoided = options.avoided.clone();
     let (_page, mut scrapes) = register(&options.pages);
     let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
     let mut backends = Backends::default();
@@ -282,6 +289,7 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, o
             () = namespace.changed() => changed.extend(backends.aliased.clone()),
             () = nodes.changed_unless(|a, b| a.status.addresses == b.status.addresses) => needs_plan = true,
             () = own.node.changed() => changed.extend(backends.aliased.clone()),
+            Ok(()) = avoided.changed() => changed.extend(backends.services().cloned()),
             () = link.ended() => {}
             Some(scrape) = scrapes.recv() => drop(scrape.send(link.metrics().await)),
             // No event says that a port has become free, or that the API server is back.

@@ -1,4 +1,4 @@
-//! Holds and announces pool addresses on one node. [`super::election`] says which.
+//! Holds and announces pool addresses on one node. [`crate::floating::election`] says which.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
@@ -9,17 +9,19 @@ use std::{
 
 use api_client::{Client, EventRecorder, Kind};
 use api_types::core::Service;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::{
     candidates::{Candidacy, candidacies, has_pool_addresses, unready_addresses},
     changes::Changes,
-    election::{Action, Claim, Role, STEP},
 };
 use crate::{
     Error,
-    floating::{self, FloatingAddress, LinkId, Mac, Neighbours},
+    floating::{
+        self, FloatingAddress, LIFETIME, LinkId, Mac, Neighbours,
+        election::{self, Action, Claim, IMPATIENT, PATIENT, Role},
+    },
     kernel::{Commands, Family, Field, Hook, Protocol, Rule, Table, rule::Statement},
     retry::Retry,
     settings::{Warning, WarningEvents},
@@ -30,8 +32,8 @@ const PART: &str = "pool addresses";
 const UNGUARDED: &str = "the rules for pool addresses are not as they should be";
 const UNREACHABLE: &str = "externalTrafficPolicy is Local, and no node has ready pods of both this Service and the \
                            older ones that share its address";
-/// How long an address stays without a renewal: longer than a restart takes, and shorter than a silent node stays Ready.
-const LIFETIME: Duration = Duration::from_secs(30);
+/// For this long after its candidates have changed, an address that nobody answers for counts as released.
+const HANDOVER: Duration = Duration::from_secs(5);
 /// How long an address that could not be announced is left to the other nodes.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -55,7 +57,8 @@ pub async fn announce(client: Client, node: String) {
     changes.synced().await;
     let events = EventRecorder::new(client.clone(), "service-controller", &node);
     let mut warnings = WarningEvents::new(events.clone());
-    let mut announcer = Announcer { node, events, seats: HashMap::new(), links: HashMap::new() };
+    let mut announcer =
+        Announcer { node, events, seats: HashMap::new(), links: HashMap::new(), changed_at: HashMap::new() };
     let mut wanted = BTreeMap::new();
     let mut unready = Vec::new();
     let mut is_stale = true;
@@ -66,7 +69,7 @@ pub async fn announce(client: Client, node: String) {
                 candidacies(&announcer.node, &changes.exposed_services(), &nodes, |service| changes.slices(service));
             let earlier = std::mem::replace(&mut wanted, current);
             unready = unready_addresses(&nodes);
-            announcer.follow(&wanted);
+            announcer.follow(&earlier, &wanted);
             announcer.report_new_sharers(&earlier, &wanted);
         }
         announcer.step(&wanted, &unready);
@@ -74,8 +77,7 @@ pub async fn announce(client: Client, node: String) {
         let rules = guard_rules(&Vec::from_iter(wanted.keys().filter(is_active).copied()));
         guarding.run(UNGUARDED, guard.ensure(&rules)).await;
         warnings.set(announcer.failures(&wanted));
-        // With the jitter, two nodes that took an address at the same instant do not do so again.
-        sleep(STEP.mul_f64(rand::random_range(1.0..1.2))).await;
+        election::pause().await;
     }
 }
 
@@ -112,11 +114,19 @@ struct Announcer {
     events: EventRecorder,
     seats: HashMap<IpAddr, Seat>,
     links: HashMap<LinkId, Link>,
+    /// When each address got its present candidates.
+    changed_at: HashMap<IpAddr, Instant>,
 }
 
 impl Announcer {
     /// Gives up the addresses that this node may not hold, also those that an earlier process has left.
-    fn follow(&mut self, wanted: &BTreeMap<IpAddr, Candidacy>) {
+    fn follow(&mut self, earlier: &BTreeMap<IpAddr, Candidacy>, wanted: &BTreeMap<IpAddr, Candidacy>) {
+        self.changed_at.retain(|address, _| wanted.contains_key(address));
+        for (address, candidacy) in wanted {
+            if earlier.get(address).is_none_or(|earlier| earlier.digest != candidacy.digest) {
+                self.changed_at.insert(*address, Instant::now());
+            }
+        }
         let may_hold = |address: &IpAddr| wanted.get(address).is_some_and(|candidacy| candidacy.rank.is_some());
         let is_known = |address: &IpAddr| wanted.contains_key(address) || self.seats.contains_key(address);
         for address in floating::held().into_iter().filter(|address| is_known(address) && !may_hold(address)) {
@@ -135,7 +145,9 @@ impl Announcer {
                 Some(Seat::Failed { at, .. }) if at.elapsed() < RETRY_AFTER => continue,
                 Some(Seat::Failed { .. }) | None => self.take_seat(*address),
                 Some(Seat::Active(floating, role)) => {
-                    let (next, action) = role.step(rank, claims.get(&(floating.link(), *address)).copied());
+                    let is_handover = self.changed_at.get(address).is_some_and(|at| at.elapsed() < HANDOVER);
+                    let patience = if is_handover { IMPATIENT } else { PATIENT };
+                    let (next, action) = role.step(rank, patience, claims.get(&(floating.link(), *address)).copied());
                     self.act(*address, floating, action).map(|()| {
                         self.report(services, *address, *role, next);
                         Seat::Active(floating.clone(), next)

@@ -22,6 +22,8 @@ pub struct Candidacy {
     pub unreachable: Vec<Arc<Service>>,
     /// The number of nodes that come first. It is `None` if this node may not hold the address.
     pub rank: Option<usize>,
+    /// It changes with the set of nodes that may hold the address.
+    pub digest: u64,
 }
 
 pub fn has_pool_addresses(service: &Service) -> bool {
@@ -48,7 +50,8 @@ pub fn candidacies(
         let (candidates, unreachable) = common_nodes(&services, nodes, &slices);
         let own_weight = weight(own, address);
         let before = || candidates.iter().filter(|node| weight(node, address) > own_weight).count();
-        (address, Candidacy { services, unreachable, rank: candidates.contains(own).then(before) })
+        let digest = candidates.iter().fold(0, |digest, node| digest ^ weight(node, address));
+        (address, Candidacy { services, unreachable, rank: candidates.contains(own).then(before), digest })
     };
     by_address.into_iter().map(candidacy).collect()
 }

@@ -33,17 +33,24 @@ use super::{
 };
 use crate::{
     objects::{self, SERVICE_NAME_LABEL},
+    reachability::{self, Machines},
     settings,
 };
 
 /// The line that follows the first whole set of objects.
 const SYNCED: &str = "synced";
+/// Begins the line that lists the machines whose endpoints are avoided.
+const AVOIDED: &str = "avoided";
 /// How long the first objects wait for the settings. ConfigMaps that are unreadable must not keep DNS down.
 const SETTINGS_WAIT: Duration = Duration::from_secs(5);
 
 /// Writes the cluster's objects and then their changes, until the reader is gone. Nothing is written before the
 /// informers have synced.
-pub async fn feed(client: &Client, pipe: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
+pub async fn feed(
+    client: &Client,
+    mut avoided: watch::Receiver<Machines>,
+    pipe: impl AsyncWrite + Unpin,
+) -> io::Result<Infallible> {
     let namespaces = client.informer::<Namespace>();
     let services = client.informer::<Service>();
     let slices = client.informer::<EndpointSlice>();
@@ -57,7 +64,7 @@ pub async fn feed(client: &Client, pipe: impl AsyncWrite + Unpin) -> io::Result<
     let mut services = services.subscribe();
     let mut slices = slices.subscribe();
     let mut pipe = BufWriter::new(pipe);
-    let mut end_of_batch = format!("{SYNCED}\n");
+    let mut end_of_batch = format!("{}{SYNCED}\n", avoided_line(&mut avoided));
     loop {
         while let Some(line) = (namespaces.try_recv().map(line))
             .or_else(|| services.try_recv().map(line))
@@ -75,9 +82,14 @@ pub async fn feed(client: &Client, pipe: impl AsyncWrite + Unpin) -> io::Result<
             delta = slices.recv() => line(delta),
             delta = settings.recv() => line(delta),
             delta = coredns.recv() => line(delta),
+            Ok(()) = avoided.changed() => avoided_line(&mut avoided).into(),
         };
         pipe.write_all(&next).await?;
     }
+}
+
+fn avoided_line(avoided: &mut watch::Receiver<Machines>) -> String {
+    format!("{AVOIDED} {}\n", serde_json::json!(*avoided.borrow_and_update()))
 }
 
 fn line<K: Mirrored>(delta: Delta<K>) -> Vec<u8> {
@@ -135,6 +147,7 @@ impl Mirrored for Service {
             cluster_ips: self.spec.cluster_ips.clone(),
             external_name: self.spec.external_name.clone(),
             ports: self.spec.ports.clone(),
+            publish_not_ready_addresses: self.spec.publish_not_ready_addresses,
             ..ServiceSpec::default()
         };
         Self { metadata: identity(self), spec, ..Self::default() }
@@ -152,11 +165,13 @@ impl Mirrored for EndpointSlice {
         let endpoint = |ready: &Endpoint| Endpoint {
             addresses: ready.addresses.clone(),
             hostname: ready.hostname.clone(),
+            node_name: ready.node_name.clone(),
             ..Endpoint::default()
         };
         Self {
             metadata: ObjectMeta { labels, ..identity(self) },
             endpoints: ready.map(endpoint).collect(),
+            address_type: self.address_type.clone(),
             ports: self.ports.clone(),
             ..Self::default()
         }
@@ -225,6 +240,7 @@ struct Tables {
     namespaces: Table<Namespace>,
     services: Table<Service>,
     slices: Table<EndpointSlice>,
+    avoided: Machines,
 }
 
 #[derive(Clone, Default)]
@@ -250,6 +266,11 @@ impl Mirror {
                 ConfigMap::KIND if exists => ConfigMap::from_slice(json.as_bytes()).iter().for_each(&configure),
                 ConfigMap::KIND => {
                     ConfigMap::from_slice(json.as_bytes()).iter().for_each(|map| configure(&emptied(map)))
+                }
+                AVOIDED => {
+                    if let Ok(machines) = serde_json::from_str(json) {
+                        tables.avoided = machines;
+                    }
                 }
                 SYNCED => self.has_synced.send_modify(|has_synced| *has_synced = true),
                 _ => {}
@@ -277,8 +298,11 @@ impl Cluster for Mirror {
     }
 
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        let slices = &self.tables.read().slices;
-        slices.indexed(&slices.by_path, format!("{namespace}/{service}").into())
+        let Tables { services, slices, avoided, .. } = &*self.tables.read();
+        let slices = slices.indexed(&slices.by_path, format!("{namespace}/{service}").into());
+        // The members of a database find each other by such a Service, and must not take a part of them for all.
+        let lists_all = || services.get(namespace, service).is_some_and(|it| it.spec.publish_not_ready_addresses);
+        if avoided.is_empty() || lists_all() { slices } else { reachability::avoid(slices, avoided) }
     }
 
     fn slices_with_hostname(&self, namespace: &str, service: &str, hostname: &str) -> Vec<Arc<EndpointSlice>> {
@@ -324,6 +348,25 @@ mod tests {
                 {"addresses": ["10.1.0.9"], "conditions": {"ready": false}},
             ],
         })))
+    }
+
+    #[tokio::test]
+    async fn an_avoided_machine_leaves_a_services_name_but_not_its_pods_names_or_a_list_of_members() {
+        for (lists_all, expected) in [(false, 1), (true, 2)] {
+            let metadata = json!({"namespace": "a", "name": "db", "labels": {SERVICE_NAME_LABEL: "db"}});
+            let service = fixture(json!({"metadata": metadata, "spec": {"publishNotReadyAddresses": lists_all}}));
+            let endpoints = ["m1", "m2"].map(|node| json!({"hostname": node, "nodeName": node}));
+            let slice = fixture(json!({"metadata": metadata, "endpoints": endpoints}));
+            let lines = [
+                line::<Service>(Delta { old: None, new: Some(service) }),
+                line::<EndpointSlice>(Delta { old: None, new: Some(slice) }),
+                avoided_line(&mut watch::channel(["m1".to_owned()].into()).1).into(),
+            ];
+            let mirror = Mirror::default();
+            mirror.clone().follow(&lines.concat()[..], |_| {}).await;
+            assert_eq!(mirror.slices("a", "db")[0].endpoints.len(), expected);
+            assert_eq!(mirror.slices_with_hostname("a", "db", "m1")[0].endpoints.len(), 2);
+        }
     }
 
     #[tokio::test]

@@ -10,7 +10,10 @@ use std::{
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{ARP_REQUEST, BROADCAST, FloatingAddress, Mac, arp_address, send_arp};
-use crate::kernel::Family;
+use crate::kernel::{
+    Family,
+    socket::{force_buffer_sizes, set_option},
+};
 
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -38,8 +41,7 @@ impl Neighbours {
         let family = Family::of(address);
         let socket = if family == Family::V4 { arp_socket(interface)? } else { discovery_socket(interface)? };
         socket.set_nonblocking(true)?;
-        // In a user namespace this is refused, and the default size stays.
-        let _ = set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER);
+        force_buffer_sizes(&socket, RECEIVE_BUFFER);
         Ok(Self { socket, family, interface, mac })
     }
 
@@ -95,16 +97,6 @@ fn discovery_socket(interface: u32) -> io::Result<Socket> {
     // With this minimum, the kernel drops what a router has forwarded.
     set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MINHOPCOUNT, &255)?;
     Ok(socket)
-}
-
-fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
-    let pointer = std::ptr::from_ref(value).cast();
-    let length = size_of::<T>() as libc::socklen_t;
-    // SAFETY: the socket is open, and the pointer and length describe `value`.
-    match unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }
 
 /// The sender of a request or a reply.

@@ -1,4 +1,4 @@
-//! Deletes entries of the kernel's connection tracking table, over netlink.
+//! Deletes and marks entries of the kernel's connection tracking table, over netlink.
 
 use std::{io, net::SocketAddr};
 
@@ -9,10 +9,15 @@ use super::{
 use crate::Error;
 
 // Message and attribute types of linux/netfilter/nfnetlink_conntrack.h.
+const UPDATE: u16 = 0x0100;
 const GET: u16 = 0x0101;
 const DELETE: u16 = 0x0102;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
+const PROTOCOL_INFO: u16 = 4;
+const TCP_INFO: u16 = 1;
+const TCP_STATE: u16 = 1;
+const MARK: u16 = 8;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
@@ -31,6 +36,24 @@ pub struct Flow {
     pub destination: SocketAddr,
     /// The destination after DNAT.
     pub responder: SocketAddr,
+    /// `None` for other protocols.
+    pub state: Option<TcpState>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum TcpState {
+    /// The SYN has had no answer.
+    Opening,
+    /// One side may still wait for the other.
+    Open,
+    Closed,
+}
+
+#[derive(Clone, Copy)]
+pub enum Change {
+    Delete,
+    /// Replaces the connection's mark.
+    Mark(u32),
 }
 
 /// Deletes the connections of this protocol, or of any, for which `is_stale` returns true. It reads the table once.
@@ -39,11 +62,24 @@ pub async fn delete_flows(
     protocol: Option<Protocol>,
     is_stale: impl Fn(&Flow) -> bool + Send + 'static,
 ) -> Result<(), Error> {
-    let deleted = tokio::task::spawn_blocking(move || delete(family, protocol, is_stale)).await;
-    deleted.unwrap_or_else(|error| Err(error.into())).map_err(Error::Netlink)
+    change_flows(family, protocol, move |flow| is_stale(flow).then_some(Change::Delete)).await.map(drop)
 }
 
-fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
+/// Like [`delete_flows`], with a choice of the change. Returns the connections that it has marked.
+pub async fn change_flows(
+    family: Family,
+    protocol: Option<Protocol>,
+    decide: impl Fn(&Flow) -> Option<Change> + Send + 'static,
+) -> Result<Vec<Flow>, Error> {
+    let changed = tokio::task::spawn_blocking(move || change(family, protocol, decide)).await;
+    changed.unwrap_or_else(|error| Err(error.into())).map_err(Error::Netlink)
+}
+
+fn change(
+    family: Family,
+    protocol: Option<Protocol>,
+    decide: impl Fn(&Flow) -> Option<Change>,
+) -> io::Result<Vec<Flow>> {
     let socket = netlink::open(libc::NETLINK_NETFILTER)?;
     let header = [family.number(), 0, 0, 0];
     let mut request = header.to_vec();
@@ -52,7 +88,8 @@ fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -
         nested(&mut request, ORIGINAL, |tuple| nested(tuple, TRANSPORT, number));
         nested(&mut request, FILTER, |filter| netlink::push(filter, FILTER_ORIGINAL, &BY_PROTOCOL.to_ne_bytes()));
     }
-    let mut deletions = Vec::new();
+    let mut changes = Vec::new();
+    let mut marked = Vec::new();
     netlink::request(&socket, GET, true, &request, |message| {
         let entry = message.get(header.len()..).unwrap_or_default();
         // Kernels before 5.8 ignore the filter.
@@ -62,26 +99,42 @@ fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -
             && let Some((number, source, destination)) = parse_tuple(original, family)
             && let Some((_, responder, _)) = value(entry, REPLY).and_then(|reply| parse_tuple(reply, family))
             && has_protocol(number)
-            && is_stale(&Flow { source, destination, responder })
+            && let flow = (Flow { source, destination, responder, state: tcp_state(entry) })
+            && let Some(change) = decide(&flow)
         {
-            let mut deletion = header.to_vec();
-            nested(&mut deletion, ORIGINAL, |tuple| tuple.extend(original));
+            let mut request = header.to_vec();
+            nested(&mut request, ORIGINAL, |tuple| tuple.extend(original));
             for (kind, value) in attributes(entry).filter(|(kind, _)| matches!(*kind, ID | ZONE)) {
-                netlink::push(&mut deletion, kind, value);
+                netlink::push(&mut request, kind, value);
             }
-            deletions.push(deletion);
+            if let Change::Mark(mark) = change {
+                netlink::push(&mut request, MARK, &mark.to_be_bytes());
+                changes.push((UPDATE, request));
+                marked.push(flow);
+            } else {
+                changes.push((DELETE, request));
+            }
         }
         true
     })?;
-    let mut result = Ok(());
-    for deletion in deletions {
-        match netlink::change_on(&socket, DELETE, 0, &deletion) {
-            // The connection has ended meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            deleted => result = result.and(deleted),
+    let mut result = Ok(marked);
+    for (kind, request) in changes {
+        match netlink::change_on(&socket, kind, 0, &request) {
+            // A connection that is not found has ended meanwhile.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => result = result.and(Err(error)),
+            _ => {}
         }
     }
     result
+}
+
+/// The numbers are those of linux/netfilter/nf_conntrack_tcp.h.
+fn tcp_state(entry: &[u8]) -> Option<TcpState> {
+    Some(match value(value(value(entry, PROTOCOL_INFO)?, TCP_INFO)?, TCP_STATE)?.first()? {
+        1 => TcpState::Opening,
+        2..=5 => TcpState::Open,
+        _ => TcpState::Closed,
+    })
 }
 
 /// Returns the protocol number, the source and the destination.

@@ -25,6 +25,9 @@ pub enum Field {
     OriginalPort,
     ConnectionState,
     ConnectionStatus,
+    ConnectionMark,
+    /// Zero for the packets of the side that has opened the connection.
+    ConnectionDirection,
     /// A random number below this modulus.
     Random(u32),
     /// A constant. `nft` can list it in a key only as a counter modulo 1.
@@ -56,11 +59,11 @@ impl Field {
                     16
                 }
             }
-            Ttl | Protocol | Icmpv6Type | PacketType => 1,
+            Ttl | Protocol | Icmpv6Type | PacketType | ConnectionDirection => 1,
             Port | OriginalPort | EtherType => 2,
             VxlanId => 3,
-            ConnectionState | ConnectionStatus | Random(_) | Constant(_) | SourceType | DestinationType
-            | ReversePath | ArpSource => 4,
+            ConnectionState | ConnectionStatus | ConnectionMark | Random(_) | Constant(_) | SourceType
+            | DestinationType | ReversePath | ArpSource => 4,
             SourceMac => 6,
             NeighborTarget | Input | Output => 16,
         }

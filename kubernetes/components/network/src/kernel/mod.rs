@@ -15,6 +15,7 @@ pub mod links;
 pub mod netlink;
 pub mod rule;
 pub mod ruleset;
+pub mod socket;
 pub mod sysctl;
 mod table;
 pub mod wireguard;

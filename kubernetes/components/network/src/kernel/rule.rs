@@ -206,6 +206,15 @@ impl Rule {
         self.test(&[Field::ConnectionStatus], Test::HasAnyBit(DESTINATION_NAT))
     }
 
+    /// The connection has exactly this mark.
+    pub(crate) fn marked(self, mark: u32) -> Self {
+        self.equals_native(Field::ConnectionMark, mark)
+    }
+
+    pub(crate) fn original_direction(self) -> Self {
+        self.equals(Field::ConnectionDirection, 0_u8)
+    }
+
     pub fn mark(self, bits: u32) -> Self {
         self.with(Statement::Mark(bits))
     }

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 
 use super::Conntrack;
+use crate::reachability::Machines;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -41,6 +42,8 @@ pub struct Options {
     pub has_balancer: watch::Receiver<bool>,
     /// Whether `externalIPs` are kept from the nodes' own ports. The shared informers must then watch all Nodes.
     pub reserves_ports: bool,
+    /// The machines whose endpoints get traffic only if a Service has no others.
+    pub avoided: watch::Receiver<Machines>,
 }
 
 impl Options {
@@ -62,6 +65,7 @@ impl Options {
             replaces_kube_proxy: false,
             has_balancer: watch::channel(false).1,
             reserves_ports: false,
+            avoided: watch::channel(Machines::new()).1,
         }
     }
 }

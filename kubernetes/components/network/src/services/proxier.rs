@@ -36,6 +36,7 @@ use crate::{
     budget::{self, Budget},
     kernel::{self, Family, RouteEvents, Table, exec},
     objects,
+    reachability::{self, Machines},
     retry::Retry,
 };
 
@@ -72,6 +73,7 @@ pub struct Proxier {
     /// All Nodes, if ports are reserved.
     nodes: Option<Informer<Node>>,
     reserved: Reserved,
+    avoided: Machines,
     applied: AppliedServices,
     budget: Budget<NAMESPACE_LIMIT>,
     events: EventRecorder,
@@ -94,6 +96,7 @@ impl Proxier {
             events: EventRecorder::new(client.clone(), "kube-proxy", &options.node),
             nodes: options.reserves_ports.then(|| client.informer()),
             reserved: Reserved::default(),
+            avoided: Machines::new(),
             node: Informer::start(client, own_node),
             node_info: NodeInfo { name: options.node.clone(), ..NodeInfo::default() },
             applied: AppliedServices::default(),
@@ -138,6 +141,7 @@ impl Proxier {
             if std::iter::from_fn(|| node.try_recv()).count() > 0 && self.refresh_node_info() {
                 next_full_sync = Instant::now();
             }
+            changed.extend(self.refresh_avoided());
             let start = Instant::now();
             self.health.queued(&self.families);
             let mut is_full_sync = next_full_sync <= start;
@@ -190,6 +194,7 @@ impl Proxier {
                         self.refresh_node_info();
                         next_full_sync = Instant::now();
                     }
+                    Ok(()) = self.options.avoided.changed() => {}
                     _ = kernel_checks.tick() => {
                         changed.extend(self.refresh_reserved());
                         if !self.check_kernel().await {
@@ -241,6 +246,18 @@ impl Proxier {
         let has_changed = node_info != self.node_info;
         self.node_info = node_info;
         has_changed
+    }
+
+    /// Returns the Services that have endpoints on the machines whose state has changed.
+    fn refresh_avoided(&mut self) -> Vec<Key> {
+        let avoided = self.options.avoided.borrow_and_update().clone();
+        let changed = &std::mem::replace(&mut self.avoided, avoided) ^ &self.avoided;
+        if changed.is_empty() {
+            return Vec::new();
+        }
+        let slices = self.slices.list("");
+        let affected = slices.iter().filter(|slice| reachability::has_endpoint_on(slice, &changed));
+        affected.filter_map(|slice| objects::service_key(slice)).collect()
     }
 
     /// Returns the Services that a change of the reserved ports may affect.
@@ -356,7 +373,7 @@ impl Proxier {
             None => drop(self.health_checks.remove(key)),
         }
         let Some(service) = service else { return Vec::new() };
-        let mut ports = port::ports(&service, &slices, &self.node_info);
+        let mut ports = port::ports(&service, &reachability::avoid(slices, &self.avoided), &self.node_info);
         ports.retain(|port| self.families.contains(&Family::of(port.cluster.address)));
         for port in &mut ports {
             // Some cluster IPs are not proxied, so nothing else keeps them from being taken. The DNS server has one.

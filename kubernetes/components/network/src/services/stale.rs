@@ -125,7 +125,7 @@ mod tests {
         let is_stale = |destination: &str, responder: &str| {
             let [source, destination, responder] =
                 ["10.1.0.9:4000", destination, responder].map(|address| address.parse().unwrap());
-            is_stale_flow(&Flow { source, destination, responder }, &endpoints(Protocol::Udp))
+            is_stale_flow(&Flow { source, destination, responder, state: None }, &endpoints(Protocol::Udp))
         };
         assert!(!is_stale("10.96.0.10:53", "10.1.0.5:5353"));
         assert!(is_stale("10.96.0.10:53", "10.1.0.6:5353"));

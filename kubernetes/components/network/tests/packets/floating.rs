@@ -7,10 +7,10 @@ use crate::{
     world::{World, expect, serve},
 };
 
-fn is_in_use(host: &Host, address: IpAddr) -> bool {
+fn is_in_use(host: &Host, address: IpAddr, known: &[IpAddr]) -> bool {
     host.run(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(FloatingAddress::new(address).unwrap().is_in_use()).unwrap()
+        runtime.block_on(FloatingAddress::new(address).unwrap().is_in_use(known)).unwrap()
     })
 }
 
@@ -24,11 +24,12 @@ fn a_floating_address_moves_with_its_announcement_and_expires() {
         let at = std::net::SocketAddr::new(address, 8080).to_string();
         let [first, second] =
             [&world.first, &world.second].map(|host| host.run(move || FloatingAddress::new(address).unwrap()));
-        assert!(!is_in_use(&world.second, address));
+        assert!(!is_in_use(&world.second, address, &[]));
         let holder = first.clone();
         world.first.run(move || holder.hold(Duration::from_secs(600)).unwrap());
         expect(&world.node, &at, &format!("first {node}"));
-        assert!(is_in_use(&world.second, address));
+        assert!(is_in_use(&world.second, address, &[node.parse().unwrap()]));
+        assert!(!is_in_use(&world.second, address, &["10.1.0.2".parse().unwrap()]));
         assert_eq!(world.first.run(floating::held), [address]);
         let route = world.first.sh(&format!("ip route get {node}"));
         assert!(!route.contains(&address.to_string()), "the address is used as a source: {route}");

@@ -14,6 +14,7 @@ mod node;
 mod perimeter;
 mod policies;
 mod pool;
+mod reachability;
 mod routes;
 mod services;
 mod wireguard;

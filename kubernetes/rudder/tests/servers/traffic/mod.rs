@@ -2,6 +2,7 @@
 
 pub mod addresses;
 pub mod load;
+pub mod machine_loss;
 mod sites;
 
 use std::{collections::BTreeSet, net::Ipv4Addr};

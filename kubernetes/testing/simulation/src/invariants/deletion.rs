@@ -110,6 +110,11 @@ fn check_taint_eviction(pod: &Object, history: &History) -> Result<()> {
         let seconds = tolerations.map(|toleration| toleration.int("/tolerationSeconds").unwrap_or(i64::MAX)).min();
         Duration::from_secs(seconds.unwrap_or(0).unsigned_abs()).checked_add(*since)
     });
-    ensure!(ends.any(|end| end <= host::elapsed()), "it still tolerates the taints of its node");
+    let node = pod.text("/spec/nodeName");
+    let is_replaceable = pod.controller().is_some_and(|owner| owner["kind"] == "ReplicaSet")
+        && pod.items("/spec/volumes").iter().all(|volume| volume.get("persistentVolumeClaim").is_none())
+        && pod.items("/spec/tolerations").iter().all(|toleration| toleration["tolerationSeconds"] == 300);
+    let is_due = |end| end <= host::elapsed() || is_replaceable && history.powered_off.contains(node);
+    ensure!(ends.any(is_due), "it still tolerates the taints of its node");
     Ok(())
 }

@@ -32,6 +32,8 @@ pub struct History {
     tainted_at: BTreeMap<(String, String), Duration>,
     /// The nodes that have been removed or not ready.
     troubled_nodes: BTreeSet<String>,
+    /// The machines that have been powered off.
+    pub powered_off: BTreeSet<String>,
     /// Whether a node has been powered off or cut off.
     pub had_outage: bool,
     /// Whether a healthy pod has been deleted by another than its own controller.

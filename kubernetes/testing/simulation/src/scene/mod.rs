@@ -9,7 +9,11 @@
 
 mod play;
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
 use anyhow::{Context, Result};
 use schema::{Encoding, Object, Strictness, codec};
@@ -122,6 +126,8 @@ enum Step {
         name: String,
         state: machine::State,
     },
+    /// Lets these nodes vote on silent machines, which counts if they have the servers' label.
+    Servers(BTreeSet<String>),
     /// Delays the watches of a resource, for a race that random faults seldom produce.
     Stall {
         resource: String,

@@ -210,6 +210,7 @@ impl Player {
                 world.machines.lock().get_mut(&name).context("no such node")?.intended = state;
                 kubelet::set_state(world, &name, state);
             }
+            Step::Servers(names) => drop(world.servers.send_replace(names)),
             Step::Stall { resource, seconds } => {
                 world.disturbances.lock().stall(&resource, Duration::from_secs(seconds))
             }

@@ -65,6 +65,11 @@ impl Table {
         Self { owned_copy: Some(format!("{name}-owned")), ..Self::new(name) }
     }
 
+    /// A table without which the node stays Ready. A failure to write it is one of this `part`.
+    pub fn dispensable(name: &'static str, part: &'static str) -> Self {
+        Self { tracker: Tracker::new(part), ..Self::new(name) }
+    }
+
     /// Makes it a table of the bridge family instead.
     pub fn for_bridges(self) -> Self {
         Self { families: vec![TableFamily::Bridge], ..self }

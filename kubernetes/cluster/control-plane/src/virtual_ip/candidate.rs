@@ -1,4 +1,4 @@
-//! `--virtual-ip`: one address for the API, which one ready server holds at a time.
+//! Which server holds the virtual IP.
 //!
 //! The holder has a key in the store, under a lease that it renews while its `/readyz` passes. Renewals write nothing
 //! to disk. Each one extends the address's lifetime in the kernel to less than the lease's, so the address is gone
@@ -7,30 +7,32 @@
 //! Sites may be published at the address too, so it prefers a server that runs the Ingress proxy. Such a server names
 //! itself the successor of a holder that does not, and the holder then releases the address. The holder never acts on
 //! Nodes alone, which still show a dead server as ready, so the API keeps its address when no proxy runs.
+//!
+//! The sites must not depend on a majority. So the servers that run the proxy also take part in the election on the link,
+//! as nodes do for a pool address. Its winner has the address until the holder of the key announces it.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use anyhow::{Context as _, anyhow, ensure};
 use api_client::{Informer, Selection};
-use api_types::core;
-use client::{Compare, Delete, EtcdError, Get, LeaseId, Op, Put, Txn, Watch};
-use cluster_config::options::virtual_ip::VirtualIp;
+use api_types::{ApiObject as _, core};
+use client::{Compare, EtcdError, Get, LeaseId, Op, Put, Txn};
 use host::supervisor::Supervisor;
 use http::Method;
 use ingress::node::ProxyState;
-use network::floating::FloatingAddress;
+use network::floating::{self, Contender, FloatingAddress};
 use node_agent::node::Node;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
-use crate::stored_cluster::StoredCluster;
-
-const FLAG: &str = "--virtual-ip";
-const PREFIX: &str = "/rudder/virtual-ip/";
-const ADDRESS_KEY: &str = "/rudder/virtual-ip/address";
-/// The address follows this prefix. The value is the holder's node name.
-const HOLDER_PREFIX: &str = "/rudder/virtual-ip/holder/";
+use super::{holder_key, successor_key};
 
 const LEASE_SECONDS: u8 = 4;
 const LEASE: Duration = Duration::from_secs(LEASE_SECONDS as u64);
@@ -39,101 +41,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// An announcement may be lost, so the first few renewals repeat it, and later every tenth.
 const FIRST_ANNOUNCEMENTS: u64 = 3;
 const ANNOUNCE_EVERY: u64 = 10;
-
-/// Checks the flag against this machine.
-pub fn check(flag: Option<VirtualIp>, node: &Node) -> anyhow::Result<()> {
-    match flag {
-        Some(VirtualIp::Address(address)) => usable(address, node).map(drop).context(FLAG),
-        _ => Ok(()),
-    }
-}
-
-/// Stores the flag if [`check`] accepts it, and returns the cluster's virtual IP if this server can hold it.
-pub async fn resolve(
-    flag: Option<VirtualIp>,
-    cluster: &StoredCluster,
-    store: &client::Client,
-    node: &Node,
-) -> anyhow::Result<Option<IpAddr>> {
-    let stored = store.get(Get::key(ADDRESS_KEY)).await?;
-    let stored = stored.kvs.first().and_then(|kv| str::from_utf8(&kv.value).ok()?.parse::<IpAddr>().ok());
-    if let Some(VirtualIp::Address(address)) = flag
-        && stored != Some(address)
-        && let Ok(floating) = usable(address, node)
-    {
-        if !floating.is_in_use().await? {
-            store.put(Put::new(ADDRESS_KEY, address.to_string())).await?;
-            return Ok(Some(address));
-        }
-        cluster.tolerate::<()>(Err(anyhow!("{FLAG}: another machine has the address {address}")))?;
-    }
-    match (flag, stored) {
-        (_, None) => Ok(None),
-        (Some(VirtualIp::None), Some(_)) => Ok(store.delete(Delete::key(ADDRESS_KEY)).await.map(|_| None)?),
-        (_, Some(address)) => match usable(address, node) {
-            Ok(floating) if !is_held_by_stranger(store, address, &floating).await? => Ok(Some(address)),
-            unusable => {
-                let cause = unusable.err().unwrap_or_else(|| anyhow!("a machine outside the cluster has {address}"));
-                warn!("this server does not use the virtual IP: {cause}");
-                Ok(None)
-            }
-        },
-    }
-}
-
-/// The cluster's virtual IP, and an earlier one that a server holds until it restarts.
-pub(crate) async fn in_use(store: &client::Client) -> client::Result<BTreeSet<IpAddr>> {
-    let records = store.get(Get::prefix(PREFIX)).await?.kvs;
-    let texts = records.iter().map(|record| record.key.strip_prefix(HOLDER_PREFIX.as_bytes()).unwrap_or(&record.value));
-    Ok(texts.filter_map(|text| str::from_utf8(text).ok()?.parse().ok()).collect())
-}
-
-/// Waits until [`in_use`] differs from `known`.
-pub async fn changed(store: &client::Client, known: &BTreeSet<IpAddr>) -> client::Result<()> {
-    let mut records = store.watch(Watch::prefix(PREFIX)).await?;
-    while in_use(store).await? == *known {
-        records.next().await?;
-    }
-    Ok(())
-}
-
-/// Whether the address is answered although no server holds it. A restored copy of a cluster must neither take the
-/// original's address nor write it into `admin.conf`, whose credentials the original accepts.
-async fn is_held_by_stranger(
-    store: &client::Client,
-    address: IpAddr,
-    floating: &FloatingAddress,
-) -> anyhow::Result<bool> {
-    let is_free = async || anyhow::Ok(store.get(Get::key(holder_key(address))).await?.kvs.is_empty());
-    // A server may take the address during the probe.
-    Ok(is_free().await? && floating.is_in_use().await? && is_free().await?)
-}
-
-fn holder_key(address: IpAddr) -> String {
-    format!("{HOLDER_PREFIX}{address}")
-}
-
-/// Its value is a node name. It is below [`HOLDER_PREFIX`] so that a restore deletes it.
-fn successor_key(address: IpAddr) -> String {
-    format!("{HOLDER_PREFIX}{address}/successor")
-}
-
-fn usable(address: IpAddr, node: &Node) -> anyhow::Result<FloatingAddress> {
-    ensure!(
-        node.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()),
-        "{address} is of another IP family than the node's address"
-    );
-    for range in node.ranges.both() {
-        ensure!(!range.contains(&address), "{address} is in the cluster's range {range}");
-    }
-    Ok(FloatingAddress::new(address)?)
-}
+/// How long a server that stops keeps serving the sites at the address while it waits for a successor.
+const HANDOVER: Duration = Duration::from_secs(3);
 
 /// Competes for the node's virtual IP, if it has one. `api` is a client of this server's own API server.
 pub fn start(supervisor: &mut Supervisor, node: &Node, store: client::Client, api: &api_client::Client) {
     let Some(address) = node.virtual_ip else { return };
     let servers = Informer::start(api.clone(), Selection::all().labels("node-role.kubernetes.io/control-plane"));
-    let candidate = Candidate { address, name: node.name.clone(), store, api: api.clone(), servers };
+    let candidate =
+        Candidate { address, name: node.name.clone(), store, api: api.clone(), servers, has_key: Arc::default() };
     supervisor.spawn("virtual IP", move |stop| candidate.clone().run(stop));
 }
 
@@ -144,22 +60,63 @@ struct Candidate {
     store: client::Client,
     api: api_client::Client,
     servers: Informer<core::Node>,
+    has_key: Arc<AtomicBool>,
 }
 
 impl Candidate {
     async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+        self.has_key.store(false, Relaxed);
+        tokio::try_join!(self.compete_in_store(&stop), self.compete_on_link(&stop)).map(drop)
+    }
+
+    /// The number of servers with a running proxy that come before this one. `None` unless its own runs.
+    fn rank(&self) -> Option<usize> {
+        let mut servers = self.servers.list("");
+        servers.retain(|server| ProxyState::of(server) == ProxyState::Serving);
+        let before = servers.iter().filter(|server| server.name() < self.name.as_str()).count();
+        servers.iter().any(|server| server.name() == self.name).then_some(before)
+    }
+
+    async fn compete_on_link(&self, stop: &CancellationToken) -> anyhow::Result<()> {
+        let mut contender: Option<Contender> = None;
+        let mut stopped_at = None;
+        loop {
+            let has_key = self.has_key.load(Relaxed);
+            match (self.rank(), &mut contender) {
+                (Some(rank), Some(contender)) => contender.step(rank, has_key, LEASE)?,
+                (Some(_), None) => contender = Some(Contender::new(self.address)?),
+                (None, _) => contender.take().filter(|_| !has_key).as_ref().map_or(Ok(()), Contender::release)?,
+            }
+            if stop.is_cancelled() {
+                let Some(holder) = contender.as_ref().filter(|it| it.is_holder()) else { return Ok(()) };
+                let is_alone = self.servers.list("").len() < 2;
+                if !has_key && (is_alone || stopped_at.get_or_insert_with(Instant::now).elapsed() >= HANDOVER) {
+                    return Ok(holder.linger()?);
+                }
+            }
+            Contender::pause().await;
+        }
+    }
+
+    async fn compete_in_store(&self, stop: &CancellationToken) -> anyhow::Result<()> {
         while let Some(lease) = stop.run_until_cancelled(self.acquire()).await {
             // The interface is looked up each time, because it may have been created again.
             let floating = FloatingAddress::new(self.address)?;
             info!(address = %self.address, "this server holds the virtual IP");
+            self.has_key.store(true, Relaxed);
             let held = tokio::select! {
                 held = self.hold(&floating, lease) => held,
                 () = self.unready() => Ok(()),
                 () = self.has_successor() => Ok(()),
                 () = stop.cancelled() => Ok(()),
             };
-            floating.release()?;
-            info!(address = %self.address, "this server has released the virtual IP");
+            self.has_key.store(false, Relaxed);
+            if self.rank().is_some() {
+                info!(address = %self.address, "this server keeps the virtual IP only until another one announces it");
+            } else {
+                floating.release()?;
+                info!(address = %self.address, "this server has released the virtual IP");
+            }
             // Without the revocation the others wait until the lease expires.
             let _ = timeout(LEASE, self.store.lease_revoke(lease)).await;
             held?;
@@ -249,8 +206,9 @@ impl Candidate {
         if successor.is_some_and(|successor| successor.value != self.name) {
             return Ok(None);
         }
-        if holder.is_none() && self.is_second_choice() {
-            // A preferred server that is alive takes the key in this time, so that the address moves only once.
+        let is_on_another_server = || self.rank().is_some() && !floating::held().contains(&self.address);
+        if holder.is_none() && (self.is_second_choice() || is_on_another_server()) {
+            // A preferred server or the winner on the link takes the key in this time, so the address moves only once.
             sleep(2 * INTERVAL).await;
         }
         let lease = LeaseId(self.store.lease_grant(LEASE_SECONDS.into(), LeaseId(0)).await?.id);

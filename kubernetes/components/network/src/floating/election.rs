@@ -1,4 +1,4 @@
-//! Decides which node holds a pool address, on the link itself: neither the store nor a port of ours is involved.
+//! Decides which node holds an address, on the link itself: neither the store nor a port of ours is involved.
 //!
 //! Each node that could hold the address asks for it by ARP or neighbour discovery, and takes it when several questions
 //! in a row get no answer. The holder's kernel answers, so the address stays while its `rudder` restarts. A holder that
@@ -7,12 +7,15 @@
 
 use std::time::Duration;
 
-use crate::floating::Mac;
+use super::Mac;
 
 /// The shortest time between two steps.
-pub const STEP: Duration = Duration::from_millis(200);
-/// The number of unanswered questions after which the first candidate takes the address.
-const PATIENCE: usize = 5;
+const STEP: Duration = Duration::from_millis(200);
+/// The number of unanswered questions after which the first candidate takes the address. That outlasts a link that is
+/// down for 2 s, since a move breaks all connections to the address.
+pub const PATIENT: usize = 15;
+/// The same when the holder is likely to have released the address.
+pub const IMPATIENT: usize = 5;
 /// This many candidates ask at every step, and each waits one step longer than the one before. The others ask rarely.
 const WATCHERS: usize = 4;
 const RARELY: usize = 10;
@@ -51,6 +54,11 @@ pub enum Action {
     Release,
 }
 
+/// Waits for the next step. With the jitter, two nodes that took an address at the same instant do not do so again.
+pub async fn pause() {
+    tokio::time::sleep(STEP.mul_f64(rand::random_range(1.0..1.2))).await;
+}
+
 impl Role {
     pub const STANDBY: Self = Self::Standby { holder: None, unanswered: 0, rested: RARELY };
     pub const HOLDER: Self = Self::Holder { steps: 0 };
@@ -60,19 +68,19 @@ impl Role {
     }
 
     /// `rank` is the number of candidates that come before this node.
-    pub fn step(self, rank: usize, claim: Option<Claim>) -> (Self, Action) {
+    pub fn step(self, rank: usize, patience: usize, claim: Option<Claim>) -> (Self, Action) {
         match (self, claim) {
             (Self::Holder { .. }, Some(Claim::By(_))) => (Self::STANDBY, Action::Release),
-            (Self::Holder { .. }, Some(Claim::ByUnreadyNode)) => Self::HOLDER.step(rank, None),
+            (Self::Holder { .. }, Some(Claim::ByUnreadyNode)) => Self::HOLDER.step(rank, patience, None),
             (Self::Holder { steps }, None) => {
                 let is_due = steps < FIRST_ANNOUNCEMENTS || steps.is_multiple_of(ANNOUNCE_EVERY);
                 (Self::Holder { steps: steps.wrapping_add(1) }, if is_due { Action::Hold } else { Action::Wait })
             }
             (Self::Standby { rested, .. }, Some(Claim::By(holder))) => {
-                Self::Standby { holder: Some(holder), unanswered: 0, rested }.step(rank, None)
+                Self::Standby { holder: Some(holder), unanswered: 0, rested }.step(rank, patience, None)
             }
-            (Self::Standby { unanswered, .. }, _) if unanswered >= PATIENCE + rank.min(WATCHERS) => {
-                Self::HOLDER.step(rank, None)
+            (Self::Standby { unanswered, .. }, _) if unanswered >= patience + rank.min(WATCHERS) => {
+                Self::HOLDER.step(rank, patience, None)
             }
             (Self::Standby { holder, unanswered: 0, rested }, _) if rank >= WATCHERS && rested < RARELY => {
                 (Self::Standby { holder, unanswered: 0, rested: rested + 1 }, Action::Wait)
@@ -93,7 +101,7 @@ mod tests {
     fn actions(mut role: Role, rank: usize, claims: impl IntoIterator<Item = Option<Claim>>) -> Vec<Action> {
         let step = |claim| {
             let action;
-            (role, action) = role.step(rank, claim);
+            (role, action) = role.step(rank, IMPATIENT, claim);
             action
         };
         claims.into_iter().map(step).collect()

@@ -1,0 +1,160 @@
+//! Ends the TCP connections that lead from or through this node to the endpoints of a lost machine.
+//!
+//! A client that waits for a response sends nothing, so it would never notice that its conntrack entry is gone, and it
+//! accepts only a reset with the right sequence number. So the entry gets a mark, for which a rule answers with a reset,
+//! and the client gets a stray SYN-ACK, to which it must respond (RFC 5961, section 4). CTDB calls that a tickle.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    convert::Infallible,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Client, Informer};
+use api_types::discovery::{Endpoint, EndpointSlice};
+use etherparse::PacketBuilder;
+use socket2::{Domain, Socket, Type};
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    Machines,
+    endpoints::{avoid, has_endpoint_on, is_on},
+};
+use crate::{
+    Error,
+    kernel::{
+        CONNECTION_MARK, Commands, Family, Hook, Protocol, Rule, Table,
+        conntrack::{self, Change, Flow, TcpState},
+        delete_table,
+        rule::Statement,
+    },
+    objects,
+    retry::Retry,
+};
+
+const TABLE: &str = "rudder-resets";
+const PART: &str = "failover";
+/// The whole mark is compared, because other programs use any single bit. The host's firewall admits the reset by ours.
+const MARK: u32 = 0x5253_0000 | CONNECTION_MARK;
+/// The second pass finds the connections that began before the proxies had dropped the endpoints.
+const PASSES: usize = 2;
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn remove() -> Result<(), Error> {
+    delete_table(TABLE).await
+}
+
+/// The table exists only while a machine is lost, so that it costs other packets nothing.
+pub async fn run(client: &Client, mut lost: watch::Receiver<Machines>) -> Infallible {
+    let mut table = Table::dispensable(TABLE, PART);
+    loop {
+        // This is not repeated, so its failure must not stay on record.
+        Retry::new(PART).run("the table of resets is still there", table.ensure(&Commands::default())).await;
+        if lost.wait_for(|machines| !machines.is_empty()).await.is_err() {
+            return std::future::pending().await;
+        }
+        reset_while_lost(&client.informer(), &mut lost, &mut table).await;
+    }
+}
+
+async fn reset_while_lost(slices: &Informer<EndpointSlice>, lost: &mut watch::Receiver<Machines>, table: &mut Table) {
+    let mut changes = slices.subscribe();
+    let mut resetting = Retry::new(PART);
+    let mut done = HashSet::new();
+    let mut passes = 0;
+    loop {
+        let machines = lost.borrow_and_update().clone();
+        if machines.is_empty() {
+            return;
+        }
+        while changes.try_recv().is_some() {}
+        let endpoints = abandoned(slices, &machines);
+        if !endpoints.is_subset(&done) {
+            passes = PASSES;
+        }
+        done = endpoints;
+        if passes > 0 {
+            let pass = reset(table, Arc::new(done.clone()));
+            passes -= usize::from(resetting.run("connections to a lost machine may hang", pass).await.is_some());
+        }
+        let slice_changed =
+            async { while !changes.recv().await.states().any(|slice| has_endpoint_on(slice, &machines)) {} };
+        tokio::select! {
+            Ok(()) = lost.changed() => {}
+            () = slice_changed => {}
+            () = sleep(PASS_INTERVAL), if passes > 0 => {}
+        }
+    }
+}
+
+/// The endpoints on these machines that no Service relies on. A Service's last endpoints keep their connections until
+/// the servers mark their pods as not ready, since a short outage of the network would not have ended them.
+fn abandoned(slices: &Informer<EndpointSlice>, machines: &Machines) -> HashSet<SocketAddr> {
+    let mut affected = slices.list("");
+    affected.retain(|slice| has_endpoint_on(slice, machines));
+    let mut all = HashSet::from_iter(affected.iter().flat_map(|slice| addresses(slice, |it| is_on(it, machines))));
+    for service in BTreeSet::from_iter(affected.iter().filter_map(|slice| objects::service_key(slice))) {
+        for slice in avoid(objects::service_slices(slices, &service.namespace, &service.name), machines) {
+            for address in addresses(&slice, |it| is_on(it, machines) && it.conditions.serving != Some(false)) {
+                all.remove(&address);
+            }
+        }
+    }
+    all
+}
+
+fn addresses(slice: &EndpointSlice, is_wanted: impl Fn(&Endpoint) -> bool) -> Vec<SocketAddr> {
+    let ips = slice.endpoints.iter().filter(|it| is_wanted(it)).filter_map(|it| it.addresses.first()?.addr());
+    let ports = || slice.ports.iter().filter_map(|port| u16::try_from(port.port?).ok());
+    ips.flat_map(|ip| ports().map(move |port| SocketAddr::new(ip, port))).collect()
+}
+
+async fn reset(table: &mut Table, endpoints: Arc<HashSet<SocketAddr>>) -> Result<(), Error> {
+    table.ensure(&rules()).await?;
+    for family in Family::available().filter(|family| endpoints.iter().any(|it| Family::of(it.ip()) == *family)) {
+        let endpoints = endpoints.clone();
+        let change = move |flow: &Flow| match flow.state.filter(|_| endpoints.contains(&flow.responder))? {
+            // The client repeats its SYN, which then goes to another endpoint.
+            TcpState::Opening => Some(Change::Delete),
+            TcpState::Open => Some(Change::Mark(MARK)),
+            TcpState::Closed => None,
+        };
+        let marked = conntrack::change_flows(family, Some(Protocol::Tcp), change).await?;
+        tickle(family, &marked).map_err(|error| Error::Option(format!("cannot wake the clients: {error}")))?;
+    }
+    Ok(())
+}
+
+fn rules() -> Commands {
+    let mut commands = Commands::default();
+    for family in Family::available() {
+        let rule = Rule::new(family).marked(MARK).original_direction().protocol(Protocol::Tcp).with(Statement::Reset);
+        // They come before DNAT, because the reset for a packet from a bridge is not translated back.
+        for (name, hook) in [("prerouting", Hook::Prerouting), ("output", Hook::Output)] {
+            commands.base_chain(family, name, hook.filter(-120), [rule.clone()]);
+        }
+    }
+    commands
+}
+
+/// Sends each client a SYN-ACK from the address that it has connected to. Conntrack makes no entry for such a packet.
+fn tickle(family: Family, flows: &[Flow]) -> io::Result<()> {
+    const TTL: u8 = 64;
+    let domain = if family == Family::V4 { Domain::IPV4 } else { Domain::IPV6 };
+    let socket = Socket::new(domain, Type::RAW, Some(libc::IPPROTO_RAW.into()))?;
+    for Flow { source: client, destination: server, .. } in flows {
+        let ip = match (server.ip(), client.ip()) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => PacketBuilder::ipv4(from.octets(), to.octets(), TTL),
+            (IpAddr::V6(from), IpAddr::V6(to)) => PacketBuilder::ipv6(from.octets(), to.octets(), TTL),
+            _ => continue,
+        };
+        let mut packet = Vec::new();
+        ip.tcp(server.port(), client.port(), 0, 0).syn().ack(0).write(&mut packet, &[]).map_err(io::Error::other)?;
+        // The client may be gone or out of reach too.
+        let _ = socket.send_to_with_flags(&packet, &SocketAddr::new(client.ip(), 0).into(), libc::MSG_DONTWAIT);
+    }
+    Ok(())
+}
