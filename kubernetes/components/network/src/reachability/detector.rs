@@ -122,6 +122,12 @@ impl Detector {
         self.peers.values().filter_map(|peer| Some((peer.name.as_str(), peer.status(self.pause)?)))
     }
 
+    /// Whether several machines are silent and none answers, so that the fault is more likely this node's own.
+    pub fn is_isolated(&self) -> bool {
+        let watched = || self.peers.values().filter(|peer| peer.is_watched());
+        watched().all(|peer| peer.silent >= SUSPECT_AFTER) && watched().count() > 1
+    }
+
     /// Returns the probes that are due, and counts them as unanswered.
     pub fn tick(&mut self) -> Vec<Probe> {
         let mut urgent = Vec::new();
@@ -282,6 +288,21 @@ mod tests {
         assert_eq!(avoided_for(&[(HEALTHY, 99)]), RETURN_DELAY);
         assert_eq!(avoided_for(&[(booting, 20), (starting, 30), (HEALTHY, 99)]), 50 + RETURN_DELAY);
         assert_eq!(avoided_for(&[(booting, 999)]), RETURN_LIMIT);
+    }
+
+    #[test]
+    fn a_node_that_hears_none_of_several_machines_is_isolated() {
+        for (peers, alive, expected) in [(1, 0, false), (2, 0, true), (3, 1, false)] {
+            let mut detector = Cluster::new(peers + 1, 0).detector;
+            for (number, sign) in (0..peers).flat_map(|it| [(it, Sign::Reply), (it, Sign::Ping { is_current: true })]) {
+                detector.hear(address(number), sign);
+            }
+            for _ in 0..LOST_AFTER {
+                detector.tick();
+                (0..alive).for_each(|number| detector.hear(address(number), Sign::Reply));
+            }
+            assert_eq!(detector.is_isolated(), expected, "{alive} of {peers}");
+        }
     }
 
     #[test]

@@ -55,7 +55,8 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// The machines that have missed their last few probes, which packet loss can cause too.
+    /// The machines that have missed their last few probes, which packet loss can cause too. It is empty while this node
+    /// is cut off itself.
     #[must_use]
     pub fn silent(&self) -> watch::Receiver<Machines> {
         self.silent.subscribe()
@@ -147,11 +148,11 @@ impl Reachability {
         for node in self.avoided.borrow().difference(&avoided) {
             info!(node, "the machine is no longer avoided");
         }
-        for (sender, machines) in [
-            (&self.avoided, avoided),
-            (&self.lost, select(&[Status::Lost])),
-            (&self.silent, select(&[Status::Suspect, Status::Lost])),
-        ] {
+        // An only server keeps its majority when its own link fails, and must not gather the pods of all workers then.
+        let silent = select(if detector.is_isolated() { &[] } else { &[Status::Suspect, Status::Lost] });
+        for (sender, machines) in
+            [(&self.avoided, avoided), (&self.lost, select(&[Status::Lost])), (&self.silent, silent)]
+        {
             if *sender.borrow() != machines {
                 sender.send_replace(machines);
             }

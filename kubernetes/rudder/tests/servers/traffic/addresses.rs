@@ -10,7 +10,7 @@ use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use testkit::{Lab, Machine, eventually, until, workloads};
 
-use super::sites;
+use super::{create, sites};
 
 async fn configure(client: &Client, name: &str, data: Value) {
     let map = json!({"metadata": {"namespace": "kube-system", "name": name}, "data": data});
@@ -22,11 +22,7 @@ async fn create_balancer(client: &Client, name: &str, requested: &str) {
     service["metadata"]["name"] = name.into();
     service["spec"]["type"] = "LoadBalancer".into();
     service["spec"]["loadBalancerIP"] = requested.into();
-    // An attempt during a change of the store's leader may fail, with or without effect.
-    until(&format!("the Service {name} is created"), async || {
-        client.create(&SERVICES, &service).await.err().is_none_or(|error| error.is_already_exists())
-    })
-    .await;
+    create(client, &SERVICES, &service).await;
 }
 
 async fn pool_address(client: &Client, name: &str) -> String {

@@ -10,7 +10,7 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Lab, Machine, eventually, until, workloads};
 
-use super::addresses::holds;
+use super::{addresses::holds, create};
 
 const VIRTUAL_IP: &str = "10.88.0.100";
 
@@ -81,16 +81,13 @@ async fn publish_site(client: &Client) {
         client.list(&NODES, &Selection::all()).await.unwrap().items.iter().all(|it| it.items("/spec/taints").is_empty())
     })
     .await;
-    client.create(&DEPLOYMENTS, &web).await.unwrap();
+    create(client, &DEPLOYMENTS, &web).await;
     let mut service = workloads::service("web");
-    client.create(&SERVICES, &service).await.unwrap();
+    create(client, &SERVICES, &service).await;
     (service["metadata"]["name"], service["spec"]["clusterIP"]) = ("members".into(), "None".into());
-    client.create(&SERVICES, &service).await.unwrap();
+    create(client, &SERVICES, &service).await;
     let spec = json!({"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}});
-    client
-        .create(&INGRESSES, &json!({"metadata": {"namespace": "default", "name": "web"}, "spec": spec}))
-        .await
-        .unwrap();
+    create(client, &INGRESSES, &json!({"metadata": {"namespace": "default", "name": "web"}, "spec": spec})).await;
 }
 
 /// It is empty while the API is away.

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use api_client::{Client, Resource};
 use api_types::{core::Service, discovery::EndpointSlice};
-use schema::ObjectExt as _;
+use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Lab, Machine, eventually, until};
 
@@ -181,17 +181,21 @@ async fn dns_is_confined_and_follows_the_node(node: &Machine) {
     .await;
 }
 
+/// An attempt during a change of the store's leader may fail, with or without effect.
+async fn create(client: &Client, resource: &Resource, object: &Object) {
+    until(&format!("{} is created", object.name()), async || {
+        client.create(resource, object).await.err().is_none_or(|error| error.is_already_exists())
+    })
+    .await;
+}
+
 /// Creates a Service, and waits until the pod's node has learnt of it.
 async fn follows_changes(client: &Client, load: &Load, name: &str) {
     let service = json!({
         "metadata": {"name": name, "namespace": "default"},
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]},
     });
-    // An attempt during a change of the store's leader may fail, with or without effect.
-    until(&format!("the Service {name} is created"), async || {
-        client.create(&Resource::of::<Service>(), &service).await.err().is_none_or(|error| error.is_already_exists())
-    })
-    .await;
+    create(client, &Resource::of::<Service>(), &service).await;
     let resolve = format!("nslookup -type=a {name}.default.svc.cluster.local");
     until(&format!("the name {name} resolves"), async || load.run(&resolve).0).await;
 }
