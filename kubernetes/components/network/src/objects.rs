@@ -17,6 +17,9 @@ pub const SERVICE_PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-
 /// An EndpointSlice with this label is for DNS only: the proxy ignores it.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
+/// Only a Node with the built-in pod network has this annotation.
+pub(crate) const DIRECT_NETWORKS: &str = "rudder.io/direct-networks";
+
 /// The shared informer from which the pods of the whole cluster are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PodSource {

@@ -27,8 +27,11 @@ use host::supervisor::Supervisor;
 use http::Method;
 use ingress::node::ProxyState;
 use network::floating::{self, Contender, FloatingAddress};
-use node_agent::node::Node;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use node_agent::{balancer::announcement::kubelet_address, node::Node};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -91,11 +94,19 @@ impl Candidate {
                 let Some(holder) = contender.as_ref().filter(|it| it.is_holder()) else { return Ok(()) };
                 let is_alone = self.servers.list("").len() < 2;
                 if !has_key && (is_alone || stopped_at.get_or_insert_with(Instant::now).elapsed() >= HANDOVER) {
-                    return Ok(holder.linger()?);
+                    // Nothing here would hear a successor's announcement later, and both machines would answer.
+                    return Ok(if self.another_server_runs().await { holder.release() } else { holder.linger() }?);
                 }
             }
             Contender::pause().await;
         }
+    }
+
+    async fn another_server_runs(&self) -> bool {
+        let others = self.servers.list("");
+        let kubelets = others.iter().filter(|server| server.name() != self.name).filter_map(|it| kubelet_address(it));
+        let attempts = kubelets.map(|kubelet| timeout(INTERVAL, TcpStream::connect(kubelet)));
+        futures::future::join_all(attempts).await.iter().any(|attempt| matches!(attempt, Ok(Ok(_))))
     }
 
     async fn compete_in_store(&self, stop: &CancellationToken) -> anyhow::Result<()> {

@@ -121,7 +121,7 @@ pub(crate) fn kubelet_trust(current: &KeyGeneration) -> anyhow::Result<Trust> {
     Ok(Trust { authorities, identity: Some((identity.certificates, identity.key)) })
 }
 
-pub(crate) fn kubelet_address(node: &Node) -> Option<SocketAddr> {
+pub fn kubelet_address(node: &Node) -> Option<SocketAddr> {
     let address = node.status.addresses.iter().find(|address| address.type_ == NodeAddressType::InternalIP)?;
     let port = node.status.daemon_endpoints.kubelet_endpoint.port;
     Some(SocketAddr::new(address.address.parse().ok()?, port.try_into().ok()?))

@@ -4,7 +4,7 @@
 
 use api_types::{
     ApiObject as _, Json as _,
-    apps::ReplicaSet,
+    apps::{Deployment, DeploymentStrategyType, ReplicaSet},
     core::{
         Node, PersistentVolume, PersistentVolumeAccessMode, PersistentVolumeClaim, Pod, Taint, TaintEffect, Toleration,
         Volume,
@@ -17,19 +17,23 @@ use crate::runner::View;
 
 /// What the admission plugin DefaultTolerationSeconds gives a pod, unless the administrator has chosen another time.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
-/// The volume sources that a new pod gets anew, or that are made for several machines.
-const PORTABLE_SOURCES: [&str; 10] =
-    ["configMap", "secret", "projected", "downwardAPI", "emptyDir", "ephemeral", "image", "csi", "nfs", "gitRepo"];
+/// The volume sources that a new pod gets anew.
+const PORTABLE_SOURCES: [&str; 9] =
+    ["configMap", "secret", "projected", "downwardAPI", "emptyDir", "ephemeral", "image", "csi", "gitRepo"];
 
 pub fn is_replaceable(pod: &Pod, view: &View) -> bool {
     let Some(owner) = pod.controller() else { return false };
     let set = view.get::<ReplicaSet>(pod.namespace(), &owner.name).filter(|set| set.metadata.uid == owner.uid);
-    let Some(template) = set.as_ref().map(|set| &set.spec.template.spec) else { return false };
+    let Some(set) = set else { return false };
+    let template = &set.spec.template.spec;
+    let deployment = set.controller().and_then(|owner| view.get::<Deployment>(pod.namespace(), &owner.name));
+    // That strategy says that two pods must not use the same data.
+    let may_share = deployment.is_none_or(|it| it.spec.strategy.type_ != DeploymentStrategyType::Recreate);
     let is_default = |toleration: &Toleration| toleration.toleration_seconds == Some(DEFAULT_TOLERATION_SECONDS);
     template.node_name.is_empty()
         && !template.tolerations.iter().any(is_about_unreachable)
         && pod.spec.tolerations.iter().filter(|it| is_about_unreachable(it)).all(is_default)
-        && pod.spec.volumes.iter().all(|volume| is_portable(volume, pod, view))
+        && pod.spec.volumes.iter().all(|volume| is_portable(volume, pod, may_share, view))
         && has_another_node(pod, view)
 }
 
@@ -38,19 +42,25 @@ fn is_about_unreachable(toleration: &Toleration) -> bool {
     [TaintEffect::NoExecute, TaintEffect::NoSchedule].into_iter().any(|effect| toleration.tolerates(&taint(effect)))
 }
 
-fn is_portable(volume: &Volume, pod: &Pod, view: &View) -> bool {
+fn is_portable(volume: &Volume, pod: &Pod, may_share: bool, view: &View) -> bool {
+    let mut mounts = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|it| &it.volume_mounts);
+    let mut devices = pod.spec.containers.iter().flat_map(|it| &it.volume_devices);
+    let is_only_read =
+        mounts.all(|it| it.name != volume.name || it.read_only) && devices.all(|it| it.name != volume.name);
     if let Some(source) = &volume.persistent_volume_claim {
-        return view.get::<PersistentVolumeClaim>(pod.namespace(), &source.claim_name).is_some_and(|claim| {
-            use PersistentVolumeAccessMode::{ReadOnlyMany, ReadWriteMany};
-            let volume = view.get::<PersistentVolume>("", &claim.spec.volume_name);
-            claim.spec.access_modes.iter().any(|mode| matches!(mode, ReadWriteMany | ReadOnlyMany))
-                && volume.is_some_and(|it| it.spec.node_affinity.is_none() && it.spec.host_path.is_none())
+        let Some(claim) = view.get::<PersistentVolumeClaim>(pod.namespace(), &source.claim_name) else { return false };
+        let is_only_read = is_only_read || source.read_only;
+        let is_shared = claim.spec.access_modes.iter().any(|mode| match mode {
+            PersistentVolumeAccessMode::ReadWriteMany => is_only_read || may_share,
+            PersistentVolumeAccessMode::ReadOnlyMany => is_only_read,
+            _ => false,
         });
+        let bound = view.get::<PersistentVolume>("", &claim.spec.volume_name);
+        return is_shared && bound.is_some_and(|it| it.spec.node_affinity.is_none() && it.spec.host_path.is_none());
     }
-    if volume.host_path.is_some() {
-        // A pod that only reads the machine's files, such as its time zone, keeps no data there.
-        let containers = pod.spec.containers.iter().chain(&pod.spec.init_containers);
-        return containers.flat_map(|it| &it.volume_mounts).all(|mount| mount.name != volume.name || mount.read_only);
+    // A pod that only reads the machine's files, such as its time zone, keeps no data there.
+    if volume.host_path.is_some() || volume.nfs.is_some() {
+        return is_only_read || may_share && volume.nfs.is_some();
     }
     let fields = volume.to_json();
     PORTABLE_SOURCES.iter().any(|source| fields.get(source).is_some())
@@ -74,7 +84,7 @@ mod tests {
     use super::*;
 
     /// The pod has the template's spec, its node and the default toleration, and then the `injected` fields.
-    fn moves(template: &Value, injected: &Value) -> bool {
+    fn moves(template: &Value, injected: &Value, strategy: &str) -> bool {
         let mut spec = template.clone();
         let default =
             json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
@@ -83,8 +93,10 @@ mod tests {
         spec.as_object_mut().unwrap().extend(injected.as_object().unwrap().clone());
         let owners = [json!({"name": "web", "uid": "1", "controller": true})];
         let pod = Pod::from_json(&json!({"metadata": {"ownerReferences": owners}, "spec": spec})).unwrap();
-        let set = json!({"metadata": {"name": "web", "uid": "1"}, "spec": {"template": {"spec": template}}});
+        let set = json!({"metadata": {"name": "web", "uid": "1", "ownerReferences": owners}, "spec": {"template": {"spec": template}}});
         let mut view = View::fixed().with(ReplicaSet::from_json(&set).unwrap());
+        let deployment = json!({"metadata": {"name": "web"}, "spec": {"strategy": {"type": strategy}}});
+        view = view.with(Deployment::from_json(&deployment).unwrap());
         for name in ["lost", "other"] {
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             let node = json!({"metadata": {"name": name, "labels": {"name": name}}, "status": status});
@@ -92,6 +104,7 @@ mod tests {
         }
         for (name, mode, spec) in [
             ("shared", "ReadWriteMany", json!({"nfs": {}})),
+            ("readable", "ReadOnlyMany", json!({"csi": {}})),
             ("attached", "ReadWriteOnce", json!({"csi": {}})),
             ("local", "ReadWriteMany", json!({"nodeAffinity": {}})),
         ] {
@@ -105,16 +118,20 @@ mod tests {
 
     #[test]
     fn only_a_pod_that_can_simply_be_replaced_moves() {
-        let claim = |name: &str| json!({"volumes": [{"persistentVolumeClaim": {"claimName": name}}]});
-        let host_path = |is_read_only: bool| {
-            let containers = [json!({"volumeMounts": [{"name": "v", "readOnly": is_read_only}]})];
-            json!({"volumes": [{"name": "v", "hostPath": {"path": "/srv"}}], "containers": containers})
+        let mounting = |mut volume: Value, is_read_only: bool| {
+            volume["name"] = "v".into();
+            json!({"volumes": [volume], "containers": [{"volumeMounts": [{"name": "v", "readOnly": is_read_only}]}]})
         };
+        let source = |name: &str| json!({"persistentVolumeClaim": {"claimName": name}});
+        let claim = |name: &str| mounting(source(name), false);
+        let host_path = |is_read_only: bool| mounting(json!({"hostPath": {"path": "/srv"}}), is_read_only);
         let tolerating = |seconds: i64| json!({"tolerations": [{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds}]});
         for (template, expected) in [
             (json!({}), true),
             (json!({"volumes": [{"emptyDir": {}}, {"configMap": {}}]}), true),
             (claim("shared"), true),
+            (mounting(source("readable"), true), true),
+            (claim("readable"), false),
             (host_path(true), true),
             (json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]}), true),
             (claim("attached"), false),
@@ -127,8 +144,10 @@ mod tests {
             (json!({"nodeName": "lost"}), false),
             (json!({"nodeSelector": {"name": "lost"}}), false),
         ] {
-            assert_eq!(moves(&template, &json!({})), expected, "{template}");
+            assert_eq!(moves(&template, &json!({}), "RollingUpdate"), expected, "{template}");
         }
-        assert!(!moves(&json!({}), &tolerating(3600)));
+        assert!(!moves(&json!({}), &tolerating(3600), "RollingUpdate"));
+        let recreated = [json!({}), claim("shared"), mounting(json!({"nfs": {}}), false)];
+        assert_eq!(recreated.map(|template| moves(&template, &json!({}), "Recreate")), [true, false, false]);
     }
 }

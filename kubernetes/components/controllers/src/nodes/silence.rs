@@ -30,13 +30,18 @@ use crate::runner::View;
 pub const MACHINE_LOST: &str = "MachineLost";
 const VOTES: &str = "rudder.io/silent-machines";
 const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// Only workers have it. Some get the servers' label too, for the node selector of a chart.
+const WORKER_ANNOTATION: &str = "rudder.io/version";
 /// With more silent machines a server casts no vote at all. The brake on evictions would not count the others.
 const MAX_VOTES: usize = 100;
+/// A shorter Lease brings no earlier vote, so that a short outage of the network moves no pod.
 const DEFAULT_LEASE_SECONDS: i32 = 40;
 /// How late a renewal may be. A kubelet renews its Lease four times in its duration.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(1);
 /// A request that was under way when a server died may get no response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the votes of an earlier process wait for the first results of the probes.
+const FIRST_PROBES: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The last heartbeat of each node.
@@ -58,7 +63,9 @@ fn by_vote(node: &Node) -> Vec<Str> {
 }
 
 fn servers(node: &Node) -> Vec<Str> {
-    Vec::from_iter(node.label(SERVER_LABEL).map(|_| SERVER_LABEL.into()))
+    Vec::from_iter(
+        node.label(SERVER_LABEL).filter(|_| node.annotation(WORKER_ANNOTATION).is_none()).map(|_| SERVER_LABEL.into()),
+    )
 }
 
 /// The nodes that a change of a server's votes concerns.
@@ -112,7 +119,9 @@ impl Suspect {
             tokio::try_join!(client.api::<Node>().get("", name), client.api::<Lease>().get(LEASE_NAMESPACE, name))
         };
         let response = timeout(REQUEST_TIMEOUT, read).await;
-        let period = |seconds: i32| Duration::from_secs(seconds.unsigned_abs().into()) / 4 + RENEWAL_MARGIN;
+        let period = |seconds: i32| {
+            Duration::from_secs(seconds.max(DEFAULT_LEASE_SECONDS).unsigned_abs().into()) / 4 + RENEWAL_MARGIN
+        };
         let pause = match response {
             Ok(Ok((node, lease))) => {
                 let heartbeat = Some(heartbeat(&node, &lease));
@@ -132,7 +141,13 @@ impl Suspect {
 pub async fn report(client: Client, own: &str, mut silent: watch::Receiver<BTreeSet<String>>) -> Infallible {
     let nodes = Informer::<Node>::start(client.clone(), Selection::all().fields(format!("metadata.name={own}")));
     let mut changes = nodes.subscribe();
-    let mut suspects: BTreeMap<String, Suspect> = BTreeMap::new();
+    nodes.synced().await;
+    let earlier = nodes.get("", own).map(|node| votes_of(&node)).unwrap_or_default();
+    if !earlier.is_empty() {
+        let _ = timeout(FIRST_PROBES, silent.wait_for(|names| !names.is_empty())).await;
+    }
+    let suspect = |(name, heartbeat)| (name, Suspect { heartbeat: Some(heartbeat), due: None });
+    let mut suspects: BTreeMap<String, Suspect> = earlier.into_iter().map(suspect).collect();
     loop {
         let mut names = silent.borrow_and_update().clone();
         if names.len() > MAX_VOTES {

@@ -8,7 +8,7 @@ use std::{collections::HashMap, time::Duration};
 use api_client::{Delta, Key};
 use api_types::{
     ApiObject, Str,
-    apps::ReplicaSet,
+    apps::{Deployment, ReplicaSet},
     core::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodConditionType, PodStatus, Taint, TaintEffect},
     meta::ConditionStatus,
 };
@@ -44,6 +44,7 @@ impl Controller for TaintEviction {
         vec![
             Watch::new(pod_changed),
             Watch::new(node_changed),
+            Watch::cache_only::<Deployment>(),
             Watch::cache_only::<ReplicaSet>(),
             Watch::cache_only::<PersistentVolumeClaim>(),
             Watch::cache_only::<PersistentVolume>(),

@@ -45,13 +45,20 @@ impl Contender {
             (true, Some(_), _) | (true, None, Role::Standby { .. }) => Role::HOLDER.step(rank, PATIENT, None),
             _ => self.role.step(rank, PATIENT, claim),
         };
+        // A question that cannot be sent, as on a link that is down, gets no answer.
+        let ask = |holder| drop(self.neighbours.ask(address, holder));
         match action {
             Action::Hold => self.floating.hold(limit).and_then(|()| self.floating.announce()),
-            Action::Wait if self.is_holder() => self.floating.hold(limit),
+            Action::Wait if self.is_holder() => {
+                // It may have won only because it was cut off, and should give way before its next announcement.
+                if !is_assigned {
+                    ask(None);
+                }
+                self.floating.hold(limit)
+            }
             Action::Wait => Ok(()),
             Action::Ask(holder) => {
-                // A question that cannot be sent, as on a link that is down, gets no answer.
-                let _ = self.neighbours.ask(address, holder);
+                ask(holder);
                 Ok(())
             }
             Action::Release => self.floating.release(),

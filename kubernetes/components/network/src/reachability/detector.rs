@@ -6,8 +6,8 @@
 //! - Only a machine that has answered a ping and has sent one of Rudder's can be lost. That leaves out machines behind
 //!   NAT or a firewall, and those with another kubelet.
 //! - A machine that gives any sign of life within [`LOST_AFTER`] probes is never lost.
-//! - A machine that was lost gets traffic again only when it says that the API is right about its pods, or after
-//!   [`RETURN_LIMIT`] ticks.
+//! - A machine that was lost gets traffic again only when it says that the API is right about its pods, or
+//!   [`RETURN_LIMIT`] ticks after the API has had news of it.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
@@ -18,10 +18,19 @@ const SUSPECT_AFTER: usize = 3;
 const LOST_AFTER: usize = 15;
 /// A silent machine gets a TCP probe with every this many pings, in case a firewall has begun to drop those.
 const CONNECT_EVERY: usize = 4;
-/// It is longer than a node's grace period, so by then the API knows about the pods without the machine's help.
+/// The time for a kubelet that has reported its node to report its pods too, if it does not say when it has.
 const RETURN_LIMIT: usize = 240;
 /// The time for a pod's new status to reach this node as an EndpointSlice.
 const RETURN_DELAY: usize = 4;
+
+pub struct Machine {
+    pub name: String,
+    pub address: IpAddr,
+    /// Its own address in the pod network.
+    pub gateway: Option<IpAddr>,
+    /// Whether the servers have found it lost, which a process that starts later could not.
+    pub is_known_lost: bool,
+}
 
 /// A packet from a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +48,7 @@ pub struct Probe {
     pub address: IpAddr,
     /// Whether a connection is tried besides the ping.
     pub connects: bool,
+    pub gateway: Option<IpAddr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +61,8 @@ pub enum Status {
 
 #[derive(Default)]
 pub struct Detector {
-    peers: BTreeMap<IpAddr, Peer>,
+    /// By address and name, since the Node of a machine that is gone may have the address of another.
+    peers: BTreeMap<(IpAddr, String), Peer>,
     /// The ticks that are skipped between two regular probes of a machine. All nodes have the same number, so a
     /// machine's own ping can be this late, and the limits allow for that.
     pause: usize,
@@ -59,22 +70,41 @@ pub struct Detector {
 
 #[derive(Default)]
 struct Peer {
-    name: String,
+    gateway: Option<IpAddr>,
     replies: bool,
     pings: bool,
+    /// Whether only the API says that it is lost. This node may never have been able to reach it.
+    is_presumed_lost: bool,
     /// The probes since its last reply.
     unanswered: usize,
     /// The probes since its last packet of any kind.
     silent: usize,
     /// The ticks since its last probe.
     idle: usize,
-    /// The ticks until it gets traffic again.
+    /// The ticks until it gets traffic again, or the maximum while nothing says when.
     returning: usize,
 }
 
 impl Peer {
     fn is_watched(&self) -> bool {
         self.replies && self.pings
+    }
+
+    fn hear(&mut self, sign: Sign, pause: usize) {
+        if self.status(pause) == Some(Status::Lost) {
+            (self.returning, self.unanswered) = (usize::MAX, 0);
+        }
+        (self.silent, self.is_presumed_lost) = (0, false);
+        if sign == Sign::Reply {
+            (self.replies, self.unanswered) = (true, 0);
+        } else if self.unanswered >= LOST_AFTER + pause {
+            // The machine lives, so something drops the pings, and their silence would prove nothing.
+            self.replies = false;
+        }
+        self.pings |= matches!(sign, Sign::Ping { .. });
+        if sign == (Sign::Ping { is_current: true }) {
+            self.returning = self.returning.min(RETURN_DELAY);
+        }
     }
 
     fn status(&self, pause: usize) -> Option<Status> {
@@ -90,36 +120,44 @@ impl Peer {
 
 impl Detector {
     /// What is known of a machine stays while its name and address do. `cluster_size` sets the rate of probes.
-    pub fn set_peers(&mut self, peers: Vec<(String, IpAddr)>, cluster_size: usize) {
-        let mut known = std::mem::take(&mut self.peers);
-        for (name, address) in peers {
-            let same = known.remove(&address).filter(|peer| peer.name == name);
-            self.peers.entry(address).or_insert(same.unwrap_or(Peer { name, ..Peer::default() }));
-        }
+    pub fn set_peers(&mut self, machines: Vec<Machine>, cluster_size: usize) {
         self.pause = cluster_size.saturating_sub(1) / BUDGET;
+        let mut known = std::mem::take(&mut self.peers);
+        let silent = LOST_AFTER + self.pause;
+        for Machine { name, address, gateway, is_known_lost } in machines {
+            let key = (address, name);
+            let lost = || Peer {
+                replies: true,
+                pings: true,
+                is_presumed_lost: true,
+                unanswered: silent,
+                silent,
+                ..Peer::default()
+            };
+            let peer = known.remove(&key).or_else(|| is_known_lost.then(lost)).unwrap_or_default();
+            self.peers.insert(key, Peer { gateway, ..peer });
+        }
     }
 
     pub fn hear(&mut self, address: IpAddr, sign: Sign) {
-        let Some(peer) = self.peers.get_mut(&address) else { return };
-        if peer.status(self.pause) == Some(Status::Lost) {
-            (peer.returning, peer.unanswered) = (RETURN_LIMIT, 0);
-        }
-        peer.silent = 0;
-        if sign == Sign::Reply {
-            (peer.replies, peer.unanswered) = (true, 0);
-        } else if peer.unanswered >= LOST_AFTER + self.pause {
-            // The machine lives, so something drops the pings, and their silence would prove nothing.
-            peer.replies = false;
-        }
-        if let Sign::Ping { is_current } = sign {
-            peer.pings = true;
-            peer.returning = peer.returning.min(if is_current { RETURN_DELAY } else { RETURN_LIMIT });
+        let there = self.peers.range_mut((address, String::new())..).take_while(|((own, _), _)| *own == address);
+        there.for_each(|(_, peer)| peer.hear(sign, self.pause));
+    }
+
+    /// The node's kubelet has reported, or the servers have noticed that it does not.
+    pub fn hear_from_api(&mut self, name: &str) {
+        let is_waiting = |peer: &Peer| peer.returning > 0 || peer.is_presumed_lost;
+        for (_, peer) in self.peers.iter_mut().filter(|((_, own), peer)| is_waiting(peer) && own == name) {
+            peer.returning = peer.returning.min(RETURN_LIMIT);
+            if peer.is_presumed_lost {
+                *peer = Peer { gateway: peer.gateway, ..Peer::default() };
+            }
         }
     }
 
     /// The machines that are not simply alive.
     pub fn troubled(&self) -> impl Iterator<Item = (&str, Status)> {
-        self.peers.values().filter_map(|peer| Some((peer.name.as_str(), peer.status(self.pause)?)))
+        self.peers.iter().filter_map(|((_, name), peer)| Some((name.as_str(), peer.status(self.pause)?)))
     }
 
     /// Whether several machines are silent and none answers, so that the fault is more likely this node's own.
@@ -132,7 +170,7 @@ impl Detector {
     pub fn tick(&mut self) -> Vec<Probe> {
         let mut urgent = Vec::new();
         let mut regular = Vec::new();
-        for (address, peer) in &mut self.peers {
+        for ((address, _), peer) in &mut self.peers {
             peer.idle += 1;
             peer.returning = peer.returning.saturating_sub(1);
             if peer.is_watched() && peer.unanswered > 0 {
@@ -146,7 +184,7 @@ impl Detector {
             due.sort_by_key(|(_, peer)| Reverse(peer.idle));
             for (address, peer) in due.into_iter().take(BUDGET) {
                 let connects = peer.is_watched() && peer.silent % CONNECT_EVERY == CONNECT_EVERY - 1;
-                probes.push(Probe { address, connects });
+                probes.push(Probe { address, connects, gateway: peer.gateway });
                 peer.idle = 0;
                 peer.unanswered += 1;
                 peer.silent += 1;
@@ -188,10 +226,14 @@ mod tests {
         Ipv4Addr::from_bits(0x0a00_0000 + u32::try_from(number).unwrap()).into()
     }
 
+    fn machine(number: usize) -> Machine {
+        Machine { name: number.to_string(), address: address(number), gateway: None, is_known_lost: false }
+    }
+
     impl Cluster {
         fn new(size: usize, seed: u64) -> Self {
             let mut detector = Detector::default();
-            detector.set_peers((0..size - 1).map(|number| (number.to_string(), address(number))).collect(), size);
+            detector.set_peers((0..size - 1).map(machine).collect(), size);
             Self { detector, random: StdRng::seed_from_u64(seed), ticks: 0 }
         }
 
@@ -287,7 +329,33 @@ mod tests {
         let starting = Link { pings: Some(false), ..HEALTHY };
         assert_eq!(avoided_for(&[(HEALTHY, 99)]), RETURN_DELAY);
         assert_eq!(avoided_for(&[(booting, 20), (starting, 30), (HEALTHY, 99)]), 50 + RETURN_DELAY);
-        assert_eq!(avoided_for(&[(booting, 999)]), RETURN_LIMIT);
+        assert_eq!(avoided_for(&[(booting, 999)]), 999);
+    }
+
+    #[test]
+    fn a_machine_that_the_servers_have_lost_starts_as_lost_and_returns_without_pings_by_the_api() {
+        let mut cluster = Cluster::new(1, 0);
+        cluster.detector.set_peers(vec![Machine { is_known_lost: true, ..machine(0) }], 2);
+        assert_eq!(cluster.run(DEAD, 1), [Some(Status::Lost)]);
+        let older_release = Link { pings: None, ..HEALTHY };
+        cluster.run(older_release, 1);
+        cluster.detector.hear_from_api("0");
+        assert_eq!(cluster.run(older_release, 999).into_iter().filter(is_avoided).count(), RETURN_LIMIT - 1);
+
+        cluster.detector.set_peers(Vec::new(), 1);
+        cluster.detector.set_peers(vec![Machine { is_known_lost: true, ..machine(0) }], 2);
+        cluster.detector.hear_from_api("0");
+        assert_eq!(cluster.run(DEAD, 99), [None; 99], "it is back, behind a firewall");
+    }
+
+    #[test]
+    fn a_stale_node_with_the_same_address_hides_no_machine() {
+        let mut detector = Detector::default();
+        detector.set_peers(vec![machine(0), Machine { name: "new".into(), ..machine(0) }], 3);
+        detector.hear(address(0), Sign::Reply);
+        detector.hear(address(0), Sign::Ping { is_current: true });
+        (0..LOST_AFTER).for_each(|_| drop(detector.tick()));
+        assert_eq!(Vec::from_iter(detector.troubled()), [("0", Status::Lost), ("new", Status::Lost)]);
     }
 
     #[test]

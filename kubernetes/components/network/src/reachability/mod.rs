@@ -11,16 +11,14 @@
 
 mod detector;
 mod endpoints;
+mod peers;
 mod probes;
 mod resets;
 
-use std::{collections::BTreeSet, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, net::IpAddr, time::Duration};
 
-use api_client::{Client, Delta};
-use api_types::{
-    ApiObject as _,
-    core::{Node, NodeAddressType},
-};
+use api_client::Client;
+use api_types::{ApiObject as _, core::Node};
 use tokio::{sync::watch, time::MissedTickBehavior};
 use tracing::{info, warn};
 
@@ -29,19 +27,9 @@ use self::{
     detector::{Detector, Status},
     probes::Probes,
 };
-use crate::{
-    Error,
-    kernel::{Family, sysctl},
-    objects,
-};
+use crate::{Error, kernel::sysctl};
 
 const TICK: Duration = Duration::from_millis(250);
-/// In a larger cluster only the servers probe the workers. A neighbour entry on each node for every other one would
-/// fill the kernel's table, and the link with ARP requests.
-const MAX_FULL_MESH: usize = 256;
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
-/// Only Rudder's workers have it.
-const VERSION_ANNOTATION: &str = "rudder.io/version";
 
 /// The names of Nodes.
 pub type Machines = BTreeSet<String>;
@@ -83,7 +71,7 @@ impl Reachability {
             warn!(%error, "connections may fail when the link is down for a moment");
         }
         tokio::select! {
-            never = self.detect(client, name, probes, is_current) => Ok(never),
+            never = self.detect(client, (name, address), probes, is_current) => Ok(never),
             never = resets::run(client, self.lost.subscribe()) => Ok(never),
         }
     }
@@ -97,7 +85,7 @@ impl Reachability {
     async fn detect(
         &self,
         client: &Client,
-        name: &str,
+        (name, own): (&str, IpAddr),
         mut probes: Probes,
         is_current: watch::Receiver<bool>,
     ) -> Infallible {
@@ -109,21 +97,23 @@ impl Reachability {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_peers = false;
         loop {
-            let mut is_stale = false;
-            if has_peers {
+            let first = if has_peers {
                 ticks.tick().await;
+                None
             } else {
-                is_stale = affects_peers(&changes.recv().await);
-            }
-            while let Some(change) = changes.try_recv() {
-                is_stale |= affects_peers(&change);
+                Some(changes.recv().await)
+            };
+            let mut is_stale = false;
+            for change in first.into_iter().chain(std::iter::from_fn(|| changes.try_recv())) {
+                is_stale |= peers::are_affected(&change);
+                if peers::is_report(&change) {
+                    detector.hear_from_api(change.object().name());
+                }
             }
             if is_stale {
-                let all = nodes.list("");
-                let cluster = Vec::from_iter(all.iter().filter(|node| runs_rudder(node)));
-                let peers = peers(name, probes.family(), &cluster);
-                has_peers = !peers.is_empty();
-                detector.set_peers(peers, cluster.len());
+                let (machines, cluster_size) = peers::peers(name, own, &nodes.list(""));
+                has_peers = !machines.is_empty();
+                detector.set_peers(machines, cluster_size);
             }
             for (address, sign) in probes.signs() {
                 detector.hear(address, sign);
@@ -174,50 +164,4 @@ fn keep_neighbours(address: IpAddr) -> Result<(), Error> {
         settings.map(|(family, protocol)| format!("net/{family}/conf/{}/{protocol}_evict_nocarrier", link.name));
     // They exist since Linux 5.16.
     settings.iter().filter(|name| sysctl::exists(name)).try_for_each(|name| sysctl::set(name, 0))
-}
-
-fn is_server(node: &Node) -> bool {
-    node.label(SERVER_LABEL).is_some()
-}
-
-fn runs_rudder(node: &Node) -> bool {
-    is_server(node) || node.annotation(VERSION_ANNOTATION).is_some()
-}
-
-fn affects_peers(change: &Delta<Node>) -> bool {
-    let (Some(old), Some(new)) = (&change.old, &change.new) else { return true };
-    (is_server(old), runs_rudder(old), &old.status.addresses)
-        != (is_server(new), runs_rudder(new), &new.status.addresses)
-}
-
-/// The name and address of each machine that the node `own` probes. Each of them probes that node too.
-fn peers(own: &str, family: Family, cluster: &[&Arc<Node>]) -> Vec<(String, IpAddr)> {
-    let probes_all = cluster.len() <= MAX_FULL_MESH || cluster.iter().any(|node| node.name() == own && is_server(node));
-    let others = cluster.iter().filter(|node| node.name() != own && (probes_all || is_server(node)));
-    let peer = |node: &&Arc<Node>| {
-        let address = objects::node_addresses(node, NodeAddressType::InternalIP).find(|it| Family::of(*it) == family);
-        Some((node.name().to_owned(), address?))
-    };
-    others.filter_map(peer).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn in_a_large_cluster_workers_probe_only_the_servers() {
-        let node = |number: usize| {
-            let labels = if number < 3 { json!({SERVER_LABEL: ""}) } else { json!({}) };
-            let address = json!({"type": "InternalIP", "address": format!("10.0.{}.{}", number / 200, number % 200)});
-            let metadata = json!({"name": number.to_string(), "labels": labels});
-            objects::fixture::<Node>(json!({"metadata": metadata, "status": {"addresses": [address]}}))
-        };
-        let all = Vec::from_iter((0..=MAX_FULL_MESH).map(node));
-        let count = |own, size| peers(own, Family::V4, &Vec::from_iter(all.iter().take(size))).len();
-        assert_eq!([count("0", MAX_FULL_MESH), count("7", MAX_FULL_MESH)], [MAX_FULL_MESH - 1; 2]);
-        assert_eq!([count("0", all.len()), count("7", all.len())], [MAX_FULL_MESH, 3]);
-    }
 }

@@ -44,16 +44,13 @@ impl Probes {
         Ok(Self { socket: socket.into(), family: Family::of(own.ip()), connections: JoinSet::new() })
     }
 
-    pub fn family(&self) -> Family {
-        self.family
-    }
-
-    pub fn send(&mut self, Probe { address, connects }: Probe, is_current: bool) {
+    pub fn send(&mut self, Probe { address, connects, gateway }: Probe, is_current: bool) {
         // A ping that cannot be sent, as without a route, is one that gets no reply.
         let _ = self.socket.send_to(&ping(self.family, DATA[usize::from(is_current)]), (address, 0));
-        if connects {
+        // A firewall that admits only the tunnel between two nodes lets the second through.
+        for target in [Some(address), gateway].into_iter().flatten().filter(|_| connects) {
             self.connections.spawn(async move {
-                let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((address, PORT))).await.ok()?;
+                let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((target, PORT))).await.ok()?;
                 connected.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused).then_some(address)
             });
         }

@@ -25,7 +25,7 @@ use crate::{
 
 /// The annotation that lists the networks in which a node sends pod traffic without a tunnel, separated by commas. Two
 /// nodes route directly only if each one's address is in the other's list, so both ends come to the same decision.
-pub const DIRECT_NETWORKS: &str = "rudder.io/direct-networks";
+pub const DIRECT_NETWORKS: &str = objects::DIRECT_NETWORKS;
 /// The annotation that lists the further addresses of a node's interfaces in those networks, separated by commas. The
 /// kernel may choose any of them as the source of a connection to another node's pod, as it does IPv6's temporary ones.
 pub const OTHER_ADDRESSES: &str = "rudder.io/other-addresses";

@@ -62,7 +62,12 @@ fn start_cluster(world: &World, addresses: &Addresses) -> Reachability {
     {
         let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
         let metadata = json!({"name": name, "annotations": {"rudder.io/version": "0"}});
-        world.api.put("nodes", json!({"metadata": metadata, "status": status}));
+        let mut node = json!({"metadata": metadata, "status": status});
+        if name == "far" {
+            node["metadata"]["annotations"]["rudder.io/direct-networks"] = "".into();
+            node["spec"] = json!({"podCIDRs": ["10.1.9.0/24"]});
+        }
+        world.api.put("nodes", node);
         let reachability = if name == "node" { own.clone() } else { Reachability::default() };
         start(host, &world.api, world.stop.clone(), move |client, stop| async move {
             let running = reachability.run(&client, (name, address.parse().unwrap()), watch::channel(true).1);
@@ -124,6 +129,8 @@ fn avoids(reachability: &Reachability, machines: &[&str]) {
 fn world() -> World {
     let world = World::new();
     world.outside.sh("ip route add 10.1.0.0/24 via 192.168.7.1; ip route add fd00:1::/64 via fd00:7::1");
+    world.outside.sh("ip address add 10.1.9.1/32 dev lo");
+    world.node.sh("ip route add 10.1.9.0/24 via 192.168.7.9");
     world
 }
 
@@ -169,13 +176,15 @@ fn a_dead_machine_loses_its_traffic_and_its_silent_clients_are_reset() {
 }
 
 #[test]
-fn a_firewall_that_begins_to_drop_pings_is_no_death() {
-    let world = world();
-    let reachability = start_cluster(&world, &V4);
-    drop_packets(&world.outside, "meta l4proto icmp");
-    // The other machine's death shows that the node has had the time to lose both.
-    drop_packets(&world.second, "");
-    avoids(&reachability, &["near"]);
-    world.second.sh("nft delete table inet fault");
-    avoids(&reachability, &[]);
+fn a_firewall_that_begins_to_drop_pings_or_all_but_pod_traffic_is_no_death() {
+    for dropped in ["meta l4proto icmp", "ip saddr != 10.1.9.1 ip daddr != 10.1.9.1"] {
+        let world = world();
+        let reachability = start_cluster(&world, &V4);
+        drop_packets(&world.outside, dropped);
+        // The other machine's death shows that the node has had the time to lose both.
+        drop_packets(&world.second, "");
+        avoids(&reachability, &["near"]);
+        world.second.sh("nft delete table inet fault");
+        avoids(&reachability, &[]);
+    }
 }
