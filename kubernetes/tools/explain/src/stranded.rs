@@ -141,7 +141,7 @@ pub async fn on_node(reader: &mut Reader<'_>, node: &str, namespace: &str) -> Ve
     lines.insert(0, format!("It has the data of {}, intact if it returns with its disk.", text::count(count, "claim")));
     lines.insert(
         1,
-        "Once it is off for sure, a server can give them another NODE. A restore loses later writes:".into(),
+        "Once it is off for sure, a server can give a claim another NODE. A restore loses later writes:".into(),
     );
     lines.extend((count > CLAIMS_MAX).then(|| format!("- {} more: see `rudder volume list`", count - CLAIMS_MAX)));
     lines

@@ -48,7 +48,8 @@ impl Node {
     fn of(node: &core::Node) -> Self {
         let conditions = &node.status.conditions;
         let is_ready = conditions.is_true(NodeConditionType::Ready);
-        let message = conditions.find(NodeConditionType::Ready).map_or("no status yet", |ready| ready.message.as_str());
+        let cause = conditions.find("MachineLost").or(conditions.find(NodeConditionType::Ready));
+        let message = cause.map_or("no status yet", |condition| condition.message.as_str());
         let is_silent =
             conditions.find(NodeConditionType::Ready).is_some_and(|it| it.status == ConditionStatus::Unknown);
         let pressures = PRESSURES.into_iter().map(|kind| AsRef::<str>::as_ref(&kind).to_owned());
