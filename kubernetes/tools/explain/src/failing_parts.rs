@@ -1,15 +1,14 @@
 //! What the parts of a node keep retrying. The node lists it in a condition, in lines of the form `PART, PART: MESSAGE`.
 
-use api_types::{
-    ApiObject as _, Condition as _,
-    core::{Node, NodeConditionType},
-    meta::ConditionStatus,
-};
+use api_types::{ApiObject as _, core::Node};
 use schema::{Object, ObjectExt as _};
 
-use crate::{Finding, ObjectRef, disk, node, reader::Reader};
+use crate::{
+    Finding, ObjectRef, disk,
+    overview::{self, failures},
+    reader::Reader,
+};
 
-const CONDITION: &str = "PartsFailing";
 /// The parts that the pods of a node depend on.
 const OF_PODS: [&str; 6] = ["container runtime", "dns", "kubelet", "network policies", "pod network", "services"];
 /// A Service's clients may be on any node.
@@ -26,7 +25,7 @@ pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Obje
         ("", "PersistentVolumeClaim") => (None, &[]),
         _ => return Vec::new(),
     };
-    let Some(overview) = node::overview(reader).await else { return Vec::new() };
+    let Some(overview) = overview::read(reader).await else { return Vec::new() };
     let mut findings = Vec::new();
     for failing in overview.troubled.values().filter(|it| node.is_none_or(|name| it.name() == name)) {
         for (names, message) in failures(failing) {
@@ -50,16 +49,4 @@ fn finding(node: &Node, parts: &str, message: &str) -> Finding {
     }
     let next = format!("Remove that cause; the node keeps trying. `rudder doctor` on {name} may name a cure.");
     Finding::new("NodePartFailing", format!("On the node {name}, this keeps failing: {parts}: {message}"), next)
-}
-
-/// The parts and the message of each failure. What a node said before it stopped reporting may no longer hold.
-fn failures(node: &Node) -> impl Iterator<Item = (&str, &str)> {
-    let conditions = &node.status.conditions;
-    let reports = conditions.find(NodeConditionType::Ready).is_none_or(|it| it.status != ConditionStatus::Unknown);
-    let condition = conditions.find(CONDITION).filter(|condition| reports && condition.is_true());
-    condition.into_iter().flat_map(|condition| condition.message.lines()).filter_map(|line| line.split_once(": "))
-}
-
-pub fn has_any(node: &Node) -> bool {
-    failures(node).next().is_some()
 }

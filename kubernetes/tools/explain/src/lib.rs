@@ -19,6 +19,7 @@
 //! | `machine`, `stranded` | nodes that do not report, and their pods; the way out for their volumes |
 //! | `disk` | full disks, and the claims that fill them |
 //! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
+//! | `overview` | the nodes that are not Ready or have failing parts, read once |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
 //! | `question`, `explanation`, `text` | the input, the output, and the wording that checks share |
 //!
@@ -49,6 +50,7 @@ mod machine;
 mod namespace;
 mod node;
 mod object;
+mod overview;
 mod pod;
 mod question;
 mod reader;

@@ -15,7 +15,7 @@ use api_types::{
 
 use crate::{
     Finding, ObjectRef,
-    node::{self, NOT_READY, OUT_OF_SERVICE},
+    overview::{self, NOT_READY, OUT_OF_SERVICE, is_silent},
     reader::Reader,
     text,
 };
@@ -23,11 +23,6 @@ use crate::{
 const LOST: &str = "MachineLost";
 const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 pub const POD_STAYS: &str = "The pod stays until the kubelet confirms that it has ended.";
-
-pub fn is_silent(node: &Node) -> bool {
-    let ready = node.status.conditions.find(NodeConditionType::Ready);
-    ready.is_none_or(|ready| !matches!(ready.status, ConditionStatus::True | ConditionStatus::False))
-}
 
 /// The finding for a silent node. Its chain is empty.
 pub fn finding(node: &Node) -> Finding {
@@ -45,7 +40,7 @@ pub fn finding(node: &Node) -> Finding {
         ),
     };
     // The pods of a machine that is only cut off still run, and a released one would run twice.
-    if !node::is_out_of_service(node) {
+    if !overview::is_out_of_service(node) {
         next += &format!(
             " To go on without it, make sure that it is off, and release its pods: `kubectl taint node {name} \
              {OUT_OF_SERVICE}=:NoExecute`."
@@ -64,14 +59,14 @@ pub fn finding(node: &Node) -> Finding {
 
 /// The finding for the node of this name, if it is silent. The chain is the node.
 pub async fn named(reader: &mut Reader<'_>, name: &str) -> Option<Finding> {
-    let overview = node::overview(reader).await?;
+    let overview = overview::read(reader).await?;
     let node = overview.troubled.get(name).filter(|node| is_silent(node))?;
     Some(finding(node).at(ObjectRef::of(&**node)))
 }
 
 /// The finding for the silent node that has one of these addresses. The chain is the node.
 pub async fn at_address(reader: &mut Reader<'_>, addresses: &[IpAddr]) -> Option<Finding> {
-    let overview = node::overview(reader).await?;
+    let overview = overview::read(reader).await?;
     overview.silent().find_map(|node| {
         let mut own = node.status.addresses.iter().filter_map(|entry| entry.address.parse::<IpAddr>().ok());
         let address = own.find(|address| addresses.contains(address))?;
@@ -82,7 +77,7 @@ pub async fn at_address(reader: &mut Reader<'_>, addresses: &[IpAddr]) -> Option
 /// The finding for a pod that has not ended, and whose node is silent. The chain is the node.
 pub async fn of_pod(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
     let name = pod.spec.node_name.non_empty().filter(|_| !pod.is_terminal())?;
-    if node::overview(reader).await.is_some() {
+    if overview::read(reader).await.is_some() {
         return named(reader, name).await;
     }
     let cause = format!("The node {name} is not Ready, so its pods are marked as not ready.");

@@ -1,73 +1,25 @@
 //! Nodes that are not ready, are short of a resource, or take no new pods.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::Arc,
-};
-
-use api_client::Selection;
 use api_types::{
     ApiObject, Condition as _,
     core::{Event, Node, NodeConditionType},
 };
 
-use crate::{Finding, explanation::Diagnosis, failing_parts, machine, reader::Reader, stranded, text};
-
-pub const NOT_READY: &str = "NodeNotReady";
-pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-
-/// What the checks of other objects need to know about the nodes.
-pub struct Overview {
-    pub names: HashSet<String>,
-    /// Those that are not Ready or have failing parts, by name.
-    pub troubled: BTreeMap<String, Arc<Node>>,
-}
-
-impl Overview {
-    pub fn silent(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.troubled.values().filter(|node| machine::is_silent(node))
-    }
-}
-
-/// Returns `None` if the nodes cannot be read. Most users may not list them, and their verdicts stand without them.
-pub async fn overview(reader: &mut Reader<'_>) -> Option<Arc<Overview>> {
-    const KEY: &str = "overview of the nodes";
-    if let Some(cached) = reader.cached(KEY) {
-        return cached;
-    }
-    if reader.has_given_up {
-        return None;
-    }
-    let nodes = match reader.client.api::<Node>().list(&Selection::all()).await {
-        Err(error) if error.code() == Some(403) => {
-            reader.not_tried("the nodes (forbidden for this user)");
-            None
-        }
-        listed => reader.note_list("nodes", listed),
-    };
-    let overview = nodes.map(|nodes| {
-        let names = nodes.iter().map(|node| node.name().to_owned()).collect();
-        let troubled = nodes.into_iter().filter(|node| !is_ready(node) || failing_parts::has_any(node));
-        Arc::new(Overview { names, troubled: troubled.map(|node| (node.name().to_owned(), Arc::new(node))).collect() })
-    });
-    reader.remember(KEY.to_owned(), overview.clone());
-    overview
-}
-
-pub fn is_ready(node: &Node) -> bool {
-    node.status.conditions.is_true(NodeConditionType::Ready)
-}
-
-pub fn is_out_of_service(node: &Node) -> bool {
-    node.spec.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
-}
+use crate::{
+    Finding,
+    explanation::Diagnosis,
+    machine,
+    overview::{NOT_READY, OUT_OF_SERVICE, is_out_of_service, is_silent},
+    reader::Reader,
+    stranded, text,
+};
 
 pub async fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
     reader.checked("its conditions");
     let mut findings = Vec::from_iter(not_ready(node));
     let state = if findings.is_empty() { "it is Ready" } else { "it is not Ready" };
     // A survey adds the claims of its own scope.
-    if machine::is_silent(node) && reader.surveyed.is_none() {
+    if is_silent(node) && reader.surveyed.is_none() {
         findings[0].details.extend(stranded::on_node(reader, node.name(), "").await);
     }
     if !findings.is_empty() {
@@ -120,7 +72,7 @@ async fn full_pod_range(reader: &mut Reader<'_>, node: &Node) -> Option<Finding>
 }
 
 pub fn not_ready(node: &Node) -> Option<Finding> {
-    if machine::is_silent(node) {
+    if is_silent(node) {
         return Some(machine::finding(node));
     }
     let name = node.name();

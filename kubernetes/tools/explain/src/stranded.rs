@@ -12,7 +12,7 @@ use local_volume::{
     task::Consistency,
 };
 
-use crate::{Finding, ObjectRef, machine, node, reader::Reader, text};
+use crate::{Finding, ObjectRef, machine, overview, reader::Reader, text};
 
 pub const STRANDED: &str = "VolumeStranded";
 /// The number of claims that are listed for one node.
@@ -167,9 +167,9 @@ async fn by_node(reader: &mut Reader<'_>) -> Arc<ByNode> {
 /// The node that has the volume's data, if that is silent or deleted.
 async fn absent_home(reader: &mut Reader<'_>, volume: &PersistentVolume) -> Option<String> {
     let required = volume.spec.node_affinity.as_ref()?.required.as_ref()?;
-    let overview = node::overview(reader).await?;
+    let overview = overview::read(reader).await?;
     if let Some(name) = volume.annotation(state::NODE).filter(|_| state::root(volume).is_some()) {
-        let is_silent = overview.troubled.get(name).is_some_and(|node| machine::is_silent(node));
+        let is_silent = overview.troubled.get(name).is_some_and(|node| overview::is_silent(node));
         return (is_silent || !overview.names.contains(name)).then(|| name.to_owned());
     }
     // A CSI volume's affinity may name a zone, whose disks outlive its last node.

@@ -7,7 +7,7 @@ use schema::{Object, ObjectExt as _};
 use crate::{
     Error, Explanation, Finding, ObjectRef, RootCause, Target,
     explanation::{Diagnosis, through},
-    kinds, node, object,
+    kinds, object, overview,
     question::is_name,
     reader::Reader,
     severity::IDLE,
@@ -58,8 +58,8 @@ pub async fn explain(
         let found = probe::nodes(&mut reader, &nodes).await;
         findings.extend(found.into_iter().filter(|finding| finding.chain.contains(&this)));
     }
-    if let Some(failed) = failed_request.as_mut().filter(|it| it.reason != node::NOT_READY)
-        && findings.iter().any(|finding| finding.reason == node::NOT_READY)
+    if let Some(failed) = failed_request.as_mut().filter(|it| it.reason != overview::NOT_READY)
+        && findings.iter().any(|finding| finding.reason == overview::NOT_READY)
     {
         failed.next_step = "Remove the cause above.".into();
     }

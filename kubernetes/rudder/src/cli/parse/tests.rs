@@ -84,7 +84,7 @@ fn all_unknown_keys_of_k3s_are_reported_at_once_without_a_proposal() {
         assert!(error.contains(&format!("c.yaml:{line}: unknown key \"{key}\"\n")), "{error}");
     }
     assert!(
-        error.contains(r#"a.yaml:2: disable: unknown value "traefik"; the valid ones are dns, ingress"#),
+        error.contains(r#"a.yaml:2: disable: unknown value "traefik"; the valid ones are dns, failover"#),
         "{error}"
     );
     assert!(error.contains(r#"a.yaml:3: disable: unknown value "servicelb""#), "{error}");

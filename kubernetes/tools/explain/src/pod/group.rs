@@ -7,7 +7,7 @@ use api_types::{
     core::{Node, Pod, PodConditionType},
 };
 
-use crate::{Finding, ObjectRef, claim, machine, node, reader::Reader, text};
+use crate::{Finding, ObjectRef, claim, machine, overview, reader::Reader, text};
 
 /// The number of pods that are examined for one owner or Service.
 const EXAMINED_MAX: usize = 20;
@@ -58,8 +58,8 @@ pub async fn nodes_that_are_down(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> 
     if pods.iter().all(|pod| super::is_fine(pod) || pod.spec.node_name.is_empty()) {
         return Vec::new();
     }
-    let Some(nodes) = node::overview(reader).await else { return Vec::new() };
-    nodes.troubled.values().filter(|node| !node::is_ready(node)).cloned().collect()
+    let Some(nodes) = overview::read(reader).await else { return Vec::new() };
+    nodes.troubled.values().filter(|node| !overview::is_ready(node)).cloned().collect()
 }
 
 fn for_pods(mut finding: Finding, pods: &[&Pod]) -> Finding {

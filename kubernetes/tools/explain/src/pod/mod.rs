@@ -29,7 +29,7 @@ use crate::{
     Finding, ObjectRef, deletion, disk,
     events::{self, Events},
     explanation::Diagnosis,
-    machine, node,
+    machine, node, overview,
     reader::Reader,
     stranded, text,
 };
@@ -142,12 +142,12 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 
 async fn node_problem(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
     let name = pod.spec.node_name.non_empty().filter(|_| !pod.is_terminal())?;
-    let Some(nodes) = node::overview(reader).await else { return machine::of_pod(reader, pod).await };
+    let Some(nodes) = overview::read(reader).await else { return machine::of_pod(reader, pod).await };
     let finding = if nodes.names.contains(name) {
         node::not_ready(nodes.troubled.get(name)?)?
     } else {
         let next = "Create the pod again without this nodeName. A pod of a deleted node is removed within a minute.";
-        Finding::new(node::NOT_READY, format!("The node {name} does not exist."), next)
+        Finding::new(overview::NOT_READY, format!("The node {name} does not exist."), next)
     };
     Some(finding.at(ObjectRef::named::<Node>("", name)))
 }

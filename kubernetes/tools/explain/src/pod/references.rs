@@ -11,7 +11,7 @@ use crate::{
     Finding, ObjectRef, claim,
     events::Events,
     explanation::through,
-    machine, node,
+    machine, overview,
     reader::{Lookup, Reader},
     text,
 };
@@ -66,7 +66,7 @@ pub async fn claims(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     findings.retain(|finding| finding.reason != claim::WAITING_FOR_POD);
     // Several claims may be on one silent node.
     let mut nodes = BTreeSet::new();
-    findings.retain(|finding| finding.reason != node::NOT_READY || nodes.insert(finding.cause.clone()));
+    findings.retain(|finding| finding.reason != overview::NOT_READY || nodes.insert(finding.cause.clone()));
     findings
 }
 

@@ -14,14 +14,14 @@ use api_types::{
 };
 use scheduler::WhatIf;
 
-use crate::{Finding, claim, machine, node, reader::Reader, text};
+use crate::{Finding, claim, machine, node, overview, reader::Reader, text};
 
 const UNSCHEDULABLE: &str = "Unschedulable";
 /// The reason of a pod that a silent node would take if it were there.
 pub const NO_OTHER_NODE: &str = "NoOtherNode";
 /// The taints that a node gets for being away.
 const ABSENCE_TAINTS: [&str; 3] =
-    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable", node::OUT_OF_SERVICE];
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable", overview::OUT_OF_SERVICE];
 /// The number of different reasons that are listed.
 const LINES_MAX: usize = 10;
 const ANY_STEP: &str = "Change the pod or a node so that these reasons no longer apply, or add a node.";
@@ -46,7 +46,7 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
 
 /// The finding for a silent node on which the pod would run if all machines were there.
 async fn fitting_silent_node(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
-    let overview = node::overview(reader).await?;
+    let overview = overview::read(reader).await?;
     let silent: BTreeSet<&str> = overview.silent().map(|node| node.name()).collect();
     silent.first()?;
     let mut nodes = reader.list::<Node>("").await?;

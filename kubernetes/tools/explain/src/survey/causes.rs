@@ -7,7 +7,7 @@ use std::{
 
 use super::RootCause;
 use crate::{
-    Finding, node, pod::scheduling::NO_OTHER_NODE, printable, severity::CHOSEN, stranded::STRANDED, text, webhook,
+    Finding, overview, pod::scheduling::NO_OTHER_NODE, printable, severity::CHOSEN, stranded::STRANDED, text, webhook,
 };
 
 /// These only follow from the finding before them, if there is one.
@@ -48,7 +48,7 @@ impl Causes {
 
     /// The causes that are a node which is not Ready.
     pub fn nodes(&mut self) -> impl Iterator<Item = &mut RootCause> {
-        self.all.iter_mut().filter(|cause| cause.reason == node::NOT_READY)
+        self.all.iter_mut().filter(|cause| cause.reason == overview::NOT_READY)
     }
 
     pub fn finish(self) -> Vec<RootCause> {

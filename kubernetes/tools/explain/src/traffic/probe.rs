@@ -184,7 +184,7 @@ pub fn unreachable(node: &str, pod: &Pod, why: &str) -> Finding {
 /// pods. The chains start at the nodes.
 pub async fn nodes(reader: &mut Reader<'_>, nodes: &[Arc<Node>]) -> Vec<Finding> {
     let mut ready: Vec<&Node> = nodes.iter().map(|node| &**node).collect();
-    ready.retain(|node| crate::node::is_ready(node));
+    ready.retain(|node| crate::overview::is_ready(node));
     if ready.len() > NODES_MAX {
         reader.not_tried(format!("connections to {}", text::count(ready.len() - NODES_MAX, "more node")));
         ready.truncate(NODES_MAX);
