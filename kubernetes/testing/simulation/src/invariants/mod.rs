@@ -89,6 +89,9 @@ pub fn check(change: &Change, author: &Author, objects: &Objects, history: &mut 
         let leader = actors::leader(objects);
         ensure!(author.host == leader, "the write comes from {}, but {leader} is the leader", author.host);
     }
+    if change.resource == "nodes" && change.object().is_condition_true("MachineLost") {
+        ensure!(history.powered_off.contains(change.object().name()), "its machine has always run");
+    }
     deletion::check(change, author, objects, history)?;
     placement::check(change, author, objects)?;
     budgets::check(change, author, objects, history)
