@@ -41,7 +41,8 @@ pub fn may_have(node: &Node, address: IpAddr) -> bool {
 }
 
 pub fn are_affected(change: &Delta<Node>) -> bool {
-    let (Some(old), Some(new)) = (&change.old, &change.new) else { return true };
+    let Some(old) = &change.old else { return true };
+    let Some(new) = &change.new else { return true };
     let traits = |node: &Node| (is_server(node), runs_rudder(node), pod_ranges(node));
     old.status.addresses != new.status.addresses || traits(old) != traits(new)
 }
