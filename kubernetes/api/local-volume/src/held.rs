@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     generation::{Generation, Id, Located},
+    image::Room,
     layout::{Spot, format_time},
     origin::Mark,
     printable,
@@ -26,6 +27,9 @@ pub struct Root {
     pub has_been_used: bool,
     /// The generations of each volume, or why they cannot be read.
     pub volumes: BTreeMap<String, Result<Vec<Held>, String>>,
+    /// `None` unless it was asked for, and from a node of a release without images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<Room>,
 }
 
 /// One generation on one node.
@@ -43,6 +47,23 @@ pub struct Held {
     /// Whether its data was last seen on a disk of its own, which is not mounted now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unmounted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
+}
+
+/// The copies of a replicated volume in the last epoch that a node has heard of.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Membership {
+    pub epoch: u64,
+    pub members: Vec<Member>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Member {
+    pub node: String,
+    pub hostname: String,
+    /// Its directory. `None` until its node has reported one.
+    pub stamp: Option<Stamp>,
 }
 
 /// The directory of a generation.

@@ -13,11 +13,13 @@
 //! |---|---|
 //! | [`generation`] | a generation's id and ancestry |
 //! | [`origin`] | which restored cluster has made a generation |
+//! | [`image`] | the volumes of the classes `disk` and `replicated` |
 //! | [`layout`] | the names of a volume's directories |
 //! | [`disk`] | the record beside them, and every change to either |
 //! | [`held`] | what a node reports of its disks |
 //! | [`resolve`] | which generation pods may mount |
 //! | [`task`] | what a server asks of a node, and the outcome |
+//! | [`replicas`] | the two copies of a replicated volume |
 //! | [`state`] | a volume's state in its PersistentVolume |
 //!
 //! This crate does no I/O of its own: the kubelet supplies the [file system](disk::Files).
@@ -25,8 +27,10 @@
 pub mod disk;
 pub mod generation;
 pub mod held;
+pub mod image;
 pub mod layout;
 pub mod origin;
+pub mod replicas;
 pub mod resolve;
 pub mod state;
 pub mod task;

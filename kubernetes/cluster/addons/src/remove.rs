@@ -28,10 +28,13 @@ pub async fn dns(client: Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The StorageClass. Volumes and their data do not depend on it. The user's may have the same name and provisioner.
+/// The StorageClasses. Volumes and their data do not depend on them. The user's may have the same name and provisioner.
 pub async fn local_path(client: Client) -> anyhow::Result<()> {
     let is_ours = |class: &Object| is_set_by_rudder_alone(class, "f:provisioner");
-    delete(&client, &STORAGE_CLASSES, "", controllers::local_path_class().name(), is_ours).await
+    for kind in local_volume::image::Kind::ALL {
+        delete(&client, &STORAGE_CLASSES, "", kind.class(), is_ours).await?;
+    }
+    Ok(())
 }
 
 /// Whether Rudder has written a top-level field, and nobody else has written or applied any of it.

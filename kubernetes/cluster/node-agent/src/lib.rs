@@ -13,6 +13,7 @@
 //! | [`vxlan`] | the default of `--vxlan`, which is on in a cloud |
 //! | [`containerd`], [`images`] | the container runtime, its registries and pause image; image archives |
 //! | [`volumes`] | backs up, restores and discards the directories of volumes, as a server asks |
+//! | `replicas` | runs DRBD for the node's copies of replicated volumes |
 
 pub mod balancer;
 mod built_ins;
@@ -24,6 +25,7 @@ pub mod keys;
 pub mod machine;
 pub mod node;
 pub mod removal;
+mod replicas;
 pub mod version;
 pub mod volumes;
 pub mod vxlan;

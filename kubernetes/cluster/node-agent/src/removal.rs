@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     containerd::{self, hosts},
-    node,
+    node, replicas,
 };
 
 const CNI_FILE: &str = "/etc/cni/net.d/10-rudder.conflist";
@@ -33,7 +33,9 @@ pub async fn remove_node(options: &NodeOptions, kubelet: &kubelet::Options) -> a
     let runtime =
         options.container_runtime_endpoint.is_none().then(|| host::task::spawn(containerd::run(None, stop.clone())));
     let removed = async {
+        replicas::abandon_suspended(async |volume| kubelet::kill_users(kubelet, volume).await).await?;
         kubelet::remove_all(kubelet).await?;
+        replicas::remove_all()?;
         kubelet::runtime_settings(&kubelet.runtime_endpoint).await
     };
     let removed = removed.await;

@@ -52,4 +52,4 @@ pub use controller_manager::{Error, Options, account_client, known_controllers, 
 pub use nodes::{CidrError, NodeOptions, report_silent_machines};
 pub use runner::{Counter, leads};
 pub use tuning::Tuning;
-pub use volumes::{VolumeOptions, local_path_class};
+pub use volumes::{VolumeOptions, class_of_claim, kind_for, provision_volume, storage_class, volume_root};

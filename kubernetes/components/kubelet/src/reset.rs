@@ -40,9 +40,18 @@ fn describe_failure((pod, status): &(cri::PodSandboxMetadata, Status)) -> String
     format!("pod {}/{} stays: {}", pod.namespace, pod.name, status.message())
 }
 
-/// Thaws the pods that a killed process has left frozen. No kubelet may run meanwhile.
+/// Thaws the pods and the volumes that a killed process has left frozen. No kubelet may run meanwhile.
 pub fn thaw_pods() {
     crate::cgroup::Cgroups::new(false).thaw_all();
+    volume::image_file::freeze::thaw_all();
+}
+
+/// Kills every process of the pods that have this PersistentVolume. No kubelet may run meanwhile.
+pub async fn kill_users(options: &Options, volume: &str) -> io::Result<()> {
+    for uid in volume::in_use::registered(options, volume)? {
+        crate::cgroup::Cgroups::new(false).kill_pod(&uid).await;
+    }
+    Ok(())
 }
 
 /// Stops all pods at once, and removes their volumes, their logs and the kubelet's own files. Data behind a mount
@@ -76,6 +85,7 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         first_error.map_or(Ok(()), Err)?;
         volume::csi::remove_all(&options.root_dir)?;
         volume::scsi::release_all(&options.root_dir)?;
+        volume::image_file::close_all()?;
         // The kubelet may have used either cgroup driver.
         for systemd in [false, true] {
             if let Err(error) = crate::cgroup::Cgroups::new(systemd).remove_all() {

@@ -257,6 +257,7 @@ async fn run_parts(
             volume::restrict_default_parent(),
             volume::trash::run(&host.options),
             volume::workspace::run(&host.options),
+            volume::image_file::run(&host.options),
             local_volumes::finish_interrupted(&host),
             host.dra.run(),
             report_current(&host, &embedding.is_current),

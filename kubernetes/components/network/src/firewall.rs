@@ -16,8 +16,9 @@ use crate::{
         iptables::{self, Iptables},
         ruleset::{self, BaseChain},
     },
+    replicas,
     retry::Warnings,
-    routes::{VXLAN_PORT, WIREGUARD_PORT},
+    routes::{VXLAN_PORT, WIREGUARD_PORT, wireguard},
 };
 
 const TABLE: &str = "filter";
@@ -91,8 +92,10 @@ impl Openings {
             }
             rules.push(format!("-s {pods} -p tcp --dport {KUBELET_PORT} -j ACCEPT"));
         }
+        let volumes = format!("-p tcp --dport {}:{} -j ACCEPT", replicas::PORTS.start(), replicas::PORTS.end());
         for peer in self.peers(family) {
             rules.push(format!("-s {peer} -p tcp --dport {KUBELET_PORT} -j ACCEPT"));
+            rules.push(format!("-s {peer} {volumes}"));
             if self.tunnels.contains(&family) {
                 rules.push(format!("-s {peer} -p udp --dport {VXLAN_PORT} -j ACCEPT"));
             }
@@ -100,6 +103,7 @@ impl Openings {
         // WireGuard answers only those who have a node's key, and a node with several addresses may send from any.
         if self.has_wireguard {
             rules.push(format!("-p udp --dport {WIREGUARD_PORT} -j ACCEPT"));
+            rules.push(format!("-i {} {volumes}", wireguard::NAME));
         }
         // IPv6 needs neighbor discovery.
         if let (Family::V6, Some(name)) = (family, self.pod_interface) {

@@ -13,7 +13,7 @@
 //! WireGuard), `host_ports`, `perimeter` (what others may reach) and `firewall`. [`floating`] holds and announces an
 //! address that moves between machines, and [`api_connections`] frees pods from a lost API server. `remove` undoes
 //! everything.
-//! [`inspect`] reads the host's routes and firewall for `rudder doctor`.
+//! [`replicas`] guards the ports of replicated volumes. [`inspect`] reads the host's routes and firewall for `rudder doctor`.
 //!
 //! Imports point down this list:
 //!
@@ -21,6 +21,7 @@
 //! remove, inspect
 //! node
 //! firewall, perimeter, balancer
+//! replicas
 //! services, dns, policies, routes, host_ports, floating, api_connections
 //! pod_network, reachability
 //! objects (accessors for API objects), settings (ConfigMaps), budget (limits for each namespace)
@@ -53,6 +54,7 @@ mod pod_network;
 pub mod policies;
 pub mod reachability;
 mod remove;
+pub mod replicas;
 mod retry;
 mod routes;
 pub mod services;

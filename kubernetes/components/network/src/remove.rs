@@ -9,7 +9,7 @@ use crate::{
     kernel::{delete_table, exec, links},
     pod_network::{self, BRIDGE, cni},
     policies::remove_tables as remove_policy_tables,
-    reachability,
+    reachability, replicas,
     routes::remove as remove_routes,
     services::remove_services,
 };
@@ -24,6 +24,7 @@ pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
     remove_dns().await?;
     balancer::remove().await?;
     reachability::remove().await?;
+    replicas::remove().await?;
     floating::remove()?;
     let path = Path::new("/var/lib/cni/networks").join(pod_network::NAME);
     // host-local keeps one file for each address and no directories.

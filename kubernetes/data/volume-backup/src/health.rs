@@ -21,6 +21,8 @@ pub enum Concern<'a> {
     Unconfirmed(String),
     #[error("waiting: {0}")]
     Waiting(&'a str),
+    #[error("degraded: {0}")]
+    Degraded(String),
     #[error("not bound")]
     NotBound,
     #[error("{0}")]
@@ -66,6 +68,7 @@ pub fn check<'a>(
     refuse(volume.generations.problem.as_deref().map(Concern::Waiting))?;
     refuse((!volume.is_bound).then_some(Concern::NotBound))?;
     cluster.working_node(&volume.home.node).map_err(Concern::Node)?;
+    refuse(volume.degradation(|node| cluster.working_node(node).is_ok()).map(Concern::Degraded))?;
     refuse(backups.error.as_deref().filter(|_| !(backups.is_excluded && backups.is_scheduled)).map(Concern::Failed))?;
     refuse(backups.read_back.damage.as_deref().map(Concern::Damaged))?;
     refuse(backups.is_queued.then_some(Concern::Queued))?;

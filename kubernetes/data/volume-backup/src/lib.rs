@@ -20,7 +20,8 @@
 //! | [`health`], [`metrics`] | whether a claim is "ok"; which claims have no recent copy |
 //! | [`survey`], [`markers`], [`observer`] | the generations that nodes hold; those that the target knows; both for the controller |
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
-//! | [`controller`], [`plan`], [`placement`] | schedules backups, follows the disks, and takes transfers from step to step |
+//! | [`controller`], [`plan`], [`placement`] | schedules backups, follows the disks, takes transfers from step to step, and fails replicated volumes over |
+//! | [`provisioner`], [`rooms`], [`promises`] | provisions and expands the volumes that are images; which nodes have room for them |
 //! | [`sets`] | copies the volumes of one pod at one moment |
 //! | [`commands`], [`copies::choice`] | `rudder volume`; which copy is restored |
 //! | [`volume_service`] | runs [`service`] with the current settings of the server |
@@ -39,9 +40,12 @@ mod model;
 mod observer;
 pub mod placement;
 mod plan;
+mod promises;
+mod provisioner;
 pub mod read_back;
 mod repositories;
 mod retention;
+mod rooms;
 mod server;
 mod service;
 mod sets;

@@ -1,13 +1,14 @@
-//! Which claims have no recent copy. Every server computes that from its cache when it is scraped.
+//! Which claims have no recent backup, or lack a replica. Every server computes that from its cache when it is scraped.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use api_types::core::PersistentVolume;
+use api_client::Informer;
+use api_types::core::{Node, NodeConditionType, PersistentVolume};
 use prometheus::{
-    IntGauge, IntGaugeVec, Opts,
+    GaugeVec, IntGauge, IntGaugeVec, Opts,
     core::{Collector, Desc},
     proto::MetricFamily,
 };
@@ -34,6 +35,9 @@ struct Gauges {
     inconsistent: IntGaugeVec,
     read_back: IntGaugeVec,
     damaged: IntGaugeVec,
+    current_copies: IntGaugeVec,
+    repair: GaugeVec,
+    compared: IntGaugeVec,
 }
 
 impl Gauges {
@@ -62,6 +66,21 @@ impl Gauges {
                 "rudder_volume_backup_damaged",
                 "1 for each claim without a copy since damage was found.",
             )?,
+            current_copies: by_claim(
+                "rudder_volume_current_copies",
+                "How many of a replicated claim's two copies are current and on a ready node.",
+            )?,
+            repair: GaugeVec::new(
+                Opts::new(
+                    "rudder_volume_repair_ratio",
+                    "How far the repair of a replicated claim's copy is, from 0 to 1.",
+                ),
+                &["claim"],
+            )?,
+            compared: by_claim(
+                "rudder_volume_comparison_timestamp_seconds",
+                "When the two copies of a replicated claim were last compared.",
+            )?,
             separate: by_claim(
                 "rudder_volume_backup_separate",
                 "1 for each claim that was last copied apart from the others of its pod.",
@@ -69,17 +88,44 @@ impl Gauges {
         })
     }
 
-    fn all(&self) -> [&dyn Collector; 8] {
-        let Self { interval, info, last_success, overdue, separate, inconsistent, read_back, damaged } = self;
-        [interval, info, last_success, overdue, separate, inconsistent, read_back, damaged]
+    fn all(&self) -> [&dyn Collector; 11] {
+        let Self { interval, info, last_success, overdue, separate, inconsistent, read_back, damaged, .. } = self;
+        [
+            interval,
+            info,
+            last_success,
+            overdue,
+            separate,
+            inconsistent,
+            read_back,
+            damaged,
+            &self.current_copies,
+            &self.repair,
+            &self.compared,
+        ]
     }
 
-    fn add(&self, object: &PersistentVolume, interval: Option<Duration>, now: i64) {
+    fn add_replicas(&self, claim: &str, volume: &Volume, nodes: &Informer<Node>) {
+        let replicas = &volume.replicas;
+        let is_ready =
+            |name| nodes.get("", name).is_some_and(|node| node.status.conditions.is_true(NodeConditionType::Ready));
+        let current = replicas.copies.iter().filter(|copy| copy.is_current && is_ready(copy.node()));
+        self.current_copies.with_label_values(&[claim]).set(current.count() as i64);
+        self.compared.with_label_values(&[claim]).set(replicas.compared_at);
+        if let Some(percent) = replicas.repair_percent() {
+            self.repair.with_label_values(&[claim]).set(f64::from(percent) / 100.0);
+        }
+    }
+
+    fn add(&self, object: &PersistentVolume, nodes: &Informer<Node>, interval: Option<Duration>, now: i64) {
         let Some(volume) = Volume::read(object).ok().filter(|volume| volume.is_bound && volume.has_directory) else {
             return;
         };
         let claim = format!("{}/{}", volume.namespace, volume.claim);
         self.info.with_label_values(&[&claim, &volume.home.node]).set(1);
+        if volume.is_replicated() {
+            self.add_replicas(&claim, &volume, nodes);
+        }
         if volume.backups.is_excluded {
             return;
         }
@@ -124,7 +170,7 @@ impl Collector for Metrics {
         let interval = server.settings.interval;
         let now = schema::time::now().unix_timestamp();
         gauges.interval.set(interval.unwrap_or_default().as_secs() as i64);
-        server.volumes.list("").iter().for_each(|object| gauges.add(object, interval, now));
+        server.volumes.list("").iter().for_each(|object| gauges.add(object, &server.nodes, interval, now));
         gauges.all().into_iter().flat_map(Collector::collect).collect()
     }
 }

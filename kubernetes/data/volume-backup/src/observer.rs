@@ -20,7 +20,7 @@ use crate::{
     markers,
     placement::{Cluster, has_volumes},
     server::Server,
-    survey::{Facts, NODES_AT_ONCE, Question, Report},
+    survey::{Facts, NODES_AT_ONCE, Question, Report, RoomQuestion},
 };
 
 /// How often a node is asked while all is well, and while a volume has a problem or the node has not answered.
@@ -54,6 +54,8 @@ pub struct Observer {
     in_target: HashMap<String, (Instant, Markers)>,
     /// The nodes, and the volumes with a slash after their names, that have a task in `tasks`.
     pending: BTreeSet<String>,
+    /// What the nodes are asked about their room, and since when.
+    room: (RoomQuestion, Instant),
     tasks: JoinSet<(Instant, Finding)>,
     node_turns: Arc<Semaphore>,
     target_turns: Arc<Semaphore>,
@@ -63,7 +65,20 @@ impl Observer {
     pub fn new(server: Arc<Server>) -> Self {
         let (reports, in_target, pending, tasks) = Default::default();
         let turns = || Arc::new(Semaphore::new(NODES_AT_ONCE));
-        Self { server, reports, in_target, pending, tasks, node_turns: turns(), target_turns: turns() }
+        let room = (RoomQuestion::default(), Instant::now());
+        Self { server, reports, in_target, pending, room, tasks, node_turns: turns(), target_turns: turns() }
+    }
+
+    /// Returns the reports that answer this question. [`Self::ask`] gets the missing ones.
+    pub fn rooms(&mut self, wanted: RoomQuestion) -> BTreeMap<String, Report> {
+        let (asked, since) = &mut self.room;
+        let is_covered = wanted.roots.is_subset(&asked.roots) && wanted.has_replicas <= asked.has_replicas;
+        if !is_covered {
+            *since = Instant::now();
+        }
+        *asked = wanted;
+        let fresh = self.reports.iter().filter(|(_, (at, _))| at >= since && !asked.roots.is_empty());
+        fresh.map(|(node, (_, report))| (node.clone(), report.clone())).collect()
     }
 
     /// What has been learned about the volume from questions that were asked at `since` or later.
@@ -85,22 +100,24 @@ impl Observer {
         let volumes = || cluster.volumes.values();
         let has_problem = |volume: &&Volume| volume.generations.problem.is_some() || volume.generations.check.is_some();
         let question = Question::new(volumes(), volumes().filter(has_problem).map(|volume| volume.name.as_str()));
+        let question = question.with_room(&self.room.0);
+        let room_since = self.room.0.roots.first().map(|_| self.room.1);
         let is_calm = !volumes().any(|volume| has_problem(&volume));
         let last_check = volumes().filter(|volume| volume.generations.check.is_some()).map(&since).max();
         let mut changed: HashMap<&str, Instant> = HashMap::new();
         for volume in volumes() {
-            changed
-                .entry(&volume.home.node)
-                .and_modify(|last| *last = since(volume).max(*last))
-                .or_insert(since(volume));
+            for node in volume.replicas.copies.iter().map(|copy| copy.node()).chain([volume.home.node.as_str()]) {
+                changed.entry(node).and_modify(|last| *last = since(volume).max(*last)).or_insert(since(volume));
+            }
         }
 
-        for (name, _) in cluster.nodes.iter().filter(|(_, node)| has_volumes(node) && !cluster.volumes.is_empty()) {
+        let has_question = !cluster.volumes.is_empty() || room_since.is_some();
+        for (name, _) in cluster.nodes.iter().filter(|(_, node)| has_volumes(node) && has_question) {
             let is_ready = cluster.working_node(name).is_ok();
             let is_due = self.reports.get(name).is_none_or(|(asked, report)| {
                 let is_urgent = is_ready && !(is_calm && report.is_ok());
                 asked.elapsed() >= if is_urgent { PROBLEM_INTERVAL } else { IDLE_INTERVAL }
-                    || Some(*asked) < last_check.max(changed.get(name.as_str()).copied())
+                    || Some(*asked) < last_check.max(room_since).max(changed.get(name.as_str()).copied())
             });
             if is_due && self.pending.insert(name.clone()) {
                 let client = self.server.client.clone();

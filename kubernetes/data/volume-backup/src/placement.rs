@@ -11,9 +11,12 @@ use api_types::{
     core::{Node, NodeConditionType, NodeSelector, PersistentVolume, Pod, Taint},
     meta::{ConditionStatus, LabelSelector},
     rules::{ParsedNodeSelector, RequiredNodeAffinity, find_untolerated_taint},
+    storage::StorageClass,
 };
 
 use local_volume::state::{HOSTNAME_LABEL, Place, Volume};
+
+use crate::promises::Rooms;
 
 /// Kubelets set it from the release on whose nodes copy volumes.
 const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
@@ -54,6 +57,8 @@ pub struct Cluster {
     pub pods: Vec<Arc<Pod>>,
     /// The names of the volumes whose claims have opted out of the schedule.
     pub excluded: BTreeSet<String>,
+    pub(crate) classes: BTreeMap<String, Arc<StorageClass>>,
+    pub(crate) rooms: Rooms,
 }
 
 impl Cluster {
@@ -61,6 +66,7 @@ impl Cluster {
         let nodes = nodes.into_iter().map(|node| (node.name().to_owned(), node)).collect();
         let mut cluster = Self { nodes, ..Self::default() };
         for stored in volumes {
+            cluster.rooms.add(stored);
             let required = stored.spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
             if let Ok(volume) = Volume::read(stored) {
                 cluster.volumes.insert(volume.name.clone(), volume);
@@ -70,6 +76,12 @@ impl Cluster {
             }
         }
         cluster
+    }
+
+    /// Takes a volume that has just been written.
+    pub(crate) fn note(&mut self, stored: &PersistentVolume) {
+        self.rooms.promise(stored);
+        self.volumes.extend(Volume::read(stored).ok().map(|volume| (volume.name.clone(), volume)));
     }
 
     pub(crate) async fn read_pods(&mut self, client: &Client, namespace: &str) -> Result<(), api_client::Error> {
@@ -187,7 +199,7 @@ impl Cluster {
             }
             for claim in claims(user).filter(|claim| *claim != volume.claim).map(str::to_owned) {
                 let other = self.volume_of(&volume.namespace, &claim);
-                if let Some(other) = other.filter(|other| destination(other) != to && !follows(other)) {
+                if let Some(other) = other.filter(|other| !is_available(other, to) && !follows(other)) {
                     return Err(Refusal::StaysBehind { pod, claim, node: destination(other).to_owned() });
                 }
                 let affinity = self.affinities.get(&(volume.namespace.clone(), claim.clone()));
@@ -225,11 +237,15 @@ pub fn destination(volume: &Volume) -> &str {
     volume.transfer.as_ref().map_or(&volume.home.node, |transfer| &transfer.to.node)
 }
 
+fn is_available(volume: &Volume, node: &str) -> bool {
+    destination(volume) == node || (volume.transfer.is_none() && volume.replicas.is_current_on(node))
+}
+
 fn uses(pod: &Pod, namespace: &str, claim: &str) -> bool {
     pod.namespace() == namespace && claims(pod).any(|name| name == claim)
 }
 
 /// Ephemeral volumes are left out: a new pod gets new ones.
-fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
+pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
     pod.spec.volumes.iter().filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use api_client::{Client, EventRecorder, Informer, Kind};
 use api_types::{
     ApiObject as _,
-    core::{Namespace, ObjectReference, PersistentVolume},
+    core::{Namespace, Node, ObjectReference, PersistentVolume},
 };
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
@@ -22,6 +22,7 @@ pub type CountServers = Box<dyn Fn() -> BoxFuture<'static, anyhow::Result<usize>
 pub struct Server {
     pub client: Client,
     pub volumes: Informer<PersistentVolume>,
+    pub nodes: Informer<Node>,
     pub repositories: Repositories,
     pub settings: Settings,
     /// The value of `--volume-trash`.
@@ -40,10 +41,12 @@ impl Server {
         count_servers: CountServers,
     ) -> Arc<Self> {
         let volumes = client.informer();
+        let nodes = client.informer();
         let events = EventRecorder::new(client.clone(), "volume-backups", "");
         Arc::new(Self {
             client,
             volumes,
+            nodes,
             repositories,
             settings,
             trash,
@@ -109,6 +112,15 @@ pub async fn change_volume<T>(
     name: &str,
     change: impl Fn(&mut Volume) -> T,
 ) -> anyhow::Result<Option<T>> {
+    Ok(update_volume(client, name, change).await?.map(|(result, _)| result))
+}
+
+/// Like [`change_volume`], and also returns the PersistentVolume as it is afterwards.
+pub async fn update_volume<T>(
+    client: &Client,
+    name: &str,
+    change: impl Fn(&mut Volume) -> T,
+) -> anyhow::Result<Option<(T, PersistentVolume)>> {
     let mut conflict = None;
     for _ in 0..CONFLICTS_MAX {
         let Some(mut object) = read_volume(client, name).await? else { return Ok(None) };
@@ -117,7 +129,7 @@ pub async fn change_volume<T>(
         let result = change(&mut after);
         if after != before {
             after.write(&mut object);
-            match client.api::<PersistentVolume>().update(&object).await {
+            object = match client.api::<PersistentVolume>().update(&object).await {
                 Err(error) if error.is_conflict() => {
                     conflict = Some(error);
                     continue;
@@ -125,7 +137,7 @@ pub async fn change_volume<T>(
                 updated => updated?,
             };
         }
-        return Ok(Some(result));
+        return Ok(Some((result, object)));
     }
     conflict.map_or(Ok(None), |error| Err(error.into()))
 }

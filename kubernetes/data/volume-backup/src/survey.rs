@@ -13,6 +13,7 @@ use http::Method;
 use local_volume::{
     generation::{Id, Located},
     held::{self, Held, Root},
+    image::Kind,
     printable,
     resolve::{Resolution, resolve},
     state::Volume,
@@ -51,6 +52,13 @@ pub struct Facts {
 #[derive(Clone)]
 pub struct Question(String);
 
+/// The roots whose room for images must be known.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct RoomQuestion {
+    pub roots: BTreeSet<String>,
+    pub has_replicas: bool,
+}
+
 impl Question {
     /// It names the roots of `volumes`, which a node may have forgotten. `measured` names those whose last writes are
     /// wanted, or is `former` for all directories that are not at a volume's path.
@@ -60,6 +68,15 @@ impl Question {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(roots.into_iter().map(|root| ("root", root)));
         query.extend_pairs(measured.into_iter().take(MEASURED_MAX).map(|name| ("lastWrite", name)));
+        Self(query.finish())
+    }
+
+    /// Also asks for the room for images in these roots.
+    pub(crate) fn with_room(self, wanted: &RoomQuestion) -> Self {
+        let mut query = form_urlencoded::Serializer::for_suffix(self.0, 0);
+        query.extend_pairs(wanted.roots.iter().map(|root| ("root", root)));
+        let kind = if wanted.has_replicas { Kind::Replicated } else { Kind::Disk };
+        query.extend_pairs(wanted.roots.first().map(|_| ("room", kind.class())));
         Self(query.finish())
     }
 

@@ -15,6 +15,7 @@ use api_types::{
 use crate::{
     Finding, ObjectRef,
     events::{self, Events},
+    overview,
     reader::{Lookup, Reader},
     stranded, text,
 };
@@ -62,6 +63,27 @@ async fn bound(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Vec<Fi
     findings.retain(|finding| finding.reason != stranded::STRANDED || !claim.is_deleted());
     findings.extend(without_data(&stored, claim));
     findings
+}
+
+/// A replicated volume that lacks its second copy. That holds up no pod.
+pub async fn degraded(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+    let name = claim.spec.volume_name.non_empty()?;
+    let Lookup::Found(stored) = reader.get::<PersistentVolume>("", name).await else { return None };
+    let volume = local_volume::state::Volume::read(&stored).ok().filter(|volume| volume.is_replicated())?;
+    let overview = overview::read(reader).await;
+    let is_ready = |node: &str| overview.as_ref().is_none_or(|overview| overview.is_ready(node));
+    let cause = format!(
+        "The claim {} would not survive the loss of a machine: {}.",
+        claim.name(),
+        volume.degradation(is_ready)?
+    );
+    let next = match volume.replicas.repair_percent() {
+        Some(_) => "Wait. `rudder volume list` shows the progress.",
+        None => {
+            "Bring that copy back, or add a node with room. A copy that stays away for 10 minutes is rebuilt there."
+        }
+    };
+    Some(Finding::new("VolumeDegraded", cause, next))
 }
 
 /// A local-path volume with which no pod can start, since its data is missing or has diverged.

@@ -114,6 +114,9 @@ async fn claim_and_consumers(reader: &mut Reader<'_>, claim: &PersistentVolumeCl
             findings = pod::group::findings(reader, &users).await;
         }
     }
+    if findings.is_empty() {
+        findings.extend(claim::degraded(reader, claim).await);
+    }
     Diagnosis { state: format!("its phase is {}", claim.status.phase), findings }
 }
 

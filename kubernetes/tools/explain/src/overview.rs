@@ -26,6 +26,10 @@ pub struct Overview {
 }
 
 impl Overview {
+    pub fn is_ready(&self, name: &str) -> bool {
+        self.names.contains(name) && self.troubled.get(name).is_none_or(|node| is_ready(node))
+    }
+
     pub fn silent(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.troubled.values().filter(|node| is_silent(node))
     }

@@ -8,6 +8,7 @@ use api_types::{
     rules::ParsedNodeSelector,
 };
 use local_volume::{
+    replicas::{DiskState, Replica},
     state::{self, LastCopy, Source, Volume},
     task::Consistency,
 };
@@ -26,6 +27,11 @@ enum WayOut {
     },
     StartEmpty {
         command: String,
+    },
+    /// Another node has an outdated copy of a replicated volume.
+    Choose {
+        command: String,
+        node: String,
     },
     /// A restore has begun.
     Wait {
@@ -56,6 +62,13 @@ impl WayOut {
         let claim = volume.argument();
         // A move, or a restore in place, waits for the node, and no other transfer can begin meanwhile.
         let cancel = volume.transfer.as_ref().map(|_| format!("rudder volume cancel {claim}; ")).unwrap_or_default();
+        let is_usable = |other: &&Replica| other.reports(|status| status.disk == DiskState::Outdated);
+        if let Some(other) = volume.replicas.beside(&volume.home.node).filter(is_usable) {
+            let node = other.node().to_owned();
+            let command =
+                format!("`{cancel}rudder volume choose {claim} {} --node {node}`", volume.pointer().to.generation.id);
+            return Some(Self::Choose { command, node });
+        }
         let Some(last) = &volume.backups.last else {
             let command = format!("`{cancel}rudder volume choose {claim} --empty --node NODE`");
             return Some(Self::StartEmpty { command });
@@ -76,6 +89,10 @@ impl WayOut {
                 "It has no backup. {start} run on a server, with a ready node as NODE: {command}. The claim then \
                  starts WITHOUT its data."
             ),
+            Self::Choose { command, node } => format!(
+                "{start} run on a server: {command}. That loses what was written after {node} had lost contact. \
+                 `rudder volume backups` shows whether a backup is newer."
+            ),
             Self::Wait { node } => format!("It is being restored on {node}. `rudder volume list` shows the progress."),
             Self::Replace => format!(
                 "Rudder has no backup of such a volume. {start} replace the claim and its pods. They then start \
@@ -89,6 +106,7 @@ impl WayOut {
         match self {
             Self::Restore { command, backup } => format!("{claim} can go back to its {backup}: {command}"),
             Self::StartEmpty { command } => format!("{claim} has no backup, and can start empty: {command}"),
+            Self::Choose { command, node } => format!("{claim} can go back to its outdated copy on {node}: {command}"),
             Self::Wait { node } => format!("{claim} is being restored on {node}"),
             Self::Replace => format!("{claim} has no backup by Rudder, and can only be replaced"),
         }
@@ -170,7 +188,9 @@ async fn absent_home(reader: &mut Reader<'_>, volume: &PersistentVolume) -> Opti
     let overview = overview::read(reader).await?;
     if let Some(name) = volume.annotation(state::NODE).filter(|_| state::root(volume).is_some()) {
         let is_silent = overview.troubled.get(name).is_some_and(|node| overview::is_silent(node));
-        return (is_silent || !overview.names.contains(name)).then(|| name.to_owned());
+        let copies = Volume::read(volume).map(|volume| volume.replicas.copies).unwrap_or_default();
+        let has_other = copies.iter().any(|copy| copy.is_current && overview.is_ready(copy.node()));
+        return ((is_silent || !overview.names.contains(name)) && !has_other).then(|| name.to_owned());
     }
     // A CSI volume's affinity may name a zone, whose disks outlive its last node.
     if state::path(volume).is_empty() {

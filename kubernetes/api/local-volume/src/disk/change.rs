@@ -5,7 +5,7 @@ use std::io;
 
 use tracing::{info, warn};
 
-use super::{Disk, Record, Recorded, Seen, Slot};
+use super::{Disk, Files, Record, Recorded, Seen, Slot};
 use crate::{
     generation::{Generation, Id, Located},
     held::{Directory, Stat},
@@ -29,10 +29,23 @@ pub enum Source<'a> {
 impl Disk<'_> {
     /// Creates the directory of a new volume, unless the root has any trace of it. Returns whether it did.
     pub fn create(&mut self) -> io::Result<bool> {
-        if !self.slots.is_empty() {
+        self.create_with(|files, name| files.create(name))
+    }
+
+    /// Like [`Self::create`], with a complete directory in the workspace.
+    pub fn create_from(&mut self, staged: &str) -> io::Result<bool> {
+        self.create_with(|files, name| files.rename(staged, name))
+    }
+
+    pub fn is_vacant(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    fn create_with(&mut self, create: impl FnOnce(&dyn Files, &str) -> io::Result<()>) -> io::Result<bool> {
+        if !self.is_vacant() {
             return Ok(false);
         }
-        self.files.create(self.volume)?;
+        create(self.files, self.volume)?;
         *self = Self::open(self.files, self.volume, self.node)?;
         Ok(true)
     }
@@ -219,8 +232,10 @@ impl Disk<'_> {
         let slot = &mut self.slots[index];
         slot.directory = None;
         slot.record.seen = None;
-        // A seal must outlast its data, to tell a cluster that is rolled back where the volume has gone.
-        let is_over = slot.record.seal.is_none() && self.slots.iter().all(|slot| slot.directory.is_none());
+        slot.record.membership = None;
+        // A seal or a membership must outlast its data, to tell a cluster that is rolled back where the volume has gone.
+        let is_over = slot.record.seal.is_none()
+            && self.slots.iter().all(|slot| slot.directory.is_none() && slot.record.membership.is_none());
         let recorded = if is_over { self.files.remove_file(&record_name(self.volume)) } else { self.save() };
         // The disk may be full until the caller has deleted the entry.
         if let Err(error) = recorded {
@@ -267,8 +282,8 @@ impl Disk<'_> {
         }
     }
 
-    fn add(&mut self, generation: Generation, directory: (Entry, Stat)) -> usize {
-        let record = Recorded { generation, seal: None, seen: None };
+    pub(super) fn add(&mut self, generation: Generation, directory: (Entry, Stat)) -> usize {
+        let record = Recorded { generation, seal: None, seen: None, membership: None };
         self.slots.push(Slot { record, is_recorded: true, directory: Some(directory) });
         self.slots.len() - 1
     }
@@ -279,7 +294,10 @@ impl Disk<'_> {
         let slot = &mut self.slots[index];
         let directory = slot.directory.take().expect("only a generation with data is continued");
         slot.record.seen.take_if(|seen| seen.stat.stamp == directory.1.stamp);
-        self.add(next, directory)
+        let membership = slot.record.membership.clone();
+        let added = self.add(next, directory);
+        self.slots[added].record.membership = membership;
+        added
     }
 
     fn set_seal(&mut self, index: usize, successor: &Located) {
@@ -304,7 +322,7 @@ impl Disk<'_> {
         self.at_path().map_or(Ok(()), |index| self.move_away(index, None))
     }
 
-    fn move_away(&mut self, index: usize, trash_seconds: Option<u64>) -> io::Result<()> {
+    pub(super) fn move_away(&mut self, index: usize, trash_seconds: Option<u64>) -> io::Result<()> {
         let from = self.slots[index].name();
         if self.slots[index].is_mount_point() {
             let path = self.files.root().join(&from);
@@ -351,7 +369,7 @@ fn lacks(id: Id) -> io::Error {
 }
 
 impl Slot {
-    fn spot(&self) -> Option<Spot> {
+    pub(super) fn spot(&self) -> Option<Spot> {
         self.directory.as_ref().map(|(entry, _)| entry.spot)
     }
 
@@ -370,7 +388,7 @@ impl Slot {
         self.directory.as_ref().is_some_and(|(_, stat)| stat.is_mount_point)
     }
 
-    fn record_directory(&mut self) {
+    pub(super) fn record_directory(&mut self) {
         if let Some((entry, stat)) = &self.directory {
             self.record.seen = Some(Seen { name: entry.name.clone(), stat: *stat });
             self.is_recorded = true;

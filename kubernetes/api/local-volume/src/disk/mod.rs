@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `scan` | reads both, and matches them |
 //! | `change` | mounts, seals, installs, retires and deletes |
+//! | `replica` | adds and drops the copies of a replicated volume |
 //!
 //! Each step is one rename or one replacement of the record. A directory is known by its [`Stamp`](crate::held::Stamp),
 //! so it stays the same generation if a crash comes between the two, or if something else renames it.
 
 mod change;
+mod replica;
 mod scan;
 
 use std::{io, path::Path};
@@ -18,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{change::Source, scan::entries};
 use crate::{
     generation::{Generation, Located},
-    held::Stat,
+    held::{Membership, Stat},
     layout::Entry,
 };
 
@@ -65,6 +67,8 @@ struct Recorded {
     /// Its directory, as it was last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seen: Option<Seen>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    membership: Option<Membership>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -74,7 +74,7 @@ impl<'a> Disk<'a> {
             if !(entry.spot == Spot::Path || is_deleted) || has_successor || self.index_of(generation.id).is_some() {
                 generation.id = Id::derive(&[self.volume, &entry.name, &format!("{:?}", stat.stamp)]);
             }
-            let record = Recorded { generation, seal: None, seen: None };
+            let record = Recorded { generation, seal: None, seen: None, membership: None };
             self.slots.push(Slot { record, is_recorded: false, directory: Some((entry, stat)) });
         }
     }
@@ -114,6 +114,7 @@ impl<'a> Disk<'a> {
                 is_copy: slot.is_copy(),
                 last_write: None,
             }),
+            membership: slot.record.membership.clone(),
             is_unmounted: slot.directory.is_none()
                 && slot.record.seen.as_ref().is_some_and(|seen| seen.stat.is_mount_point),
         };

@@ -52,7 +52,8 @@ impl Volume {
 
     /// The node's task. `trash_seconds` is `--volume-trash`.
     pub fn due(&self, node: &str, trash_seconds: u64) -> Option<Due> {
-        let has_turn = node == self.home.node && !self.backups.is_queued;
+        let has_data = !self.is_replicated() || self.replicas.is_current_on(node);
+        let has_turn = node == self.home.node && has_data && !self.backups.is_queued;
         let own = match &self.transfer {
             Some(transfer) => self.step(transfer, node, has_turn).map(|action| {
                 let request = format!("{}-{:?}-{}", transfer.generation.id, transfer.phase, transfer.failures);

@@ -6,13 +6,17 @@
 //! | `transfer` | the steps by which a volume gets a new generation |
 //! | `due` | a node's task, and the effect of its report |
 //! | `backups` | the state of the volume's backups |
+//! | `fencing` | which copy of a replicated volume may go on |
+//! | `confirm` | the same after a rollback |
 //!
 //! Every change is [`Volume::read`], a method, [`Volume::write`], and an update with the resource version that was read.
 //! A task other than a backup must come from a PersistentVolume that was just read from the API server: a cache that is
 //! behind could repeat one that has been overtaken.
 
 mod backups;
+mod confirm;
 mod due;
+mod fencing;
 mod stored;
 mod transfer;
 
@@ -20,10 +24,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{backups::*, due::*, stored::*, transfer::*};
+pub use self::{backups::*, confirm::Answer, due::*, stored::*, transfer::*};
 use crate::{
     generation::{Generation, Id, Located},
+    image::Image,
     origin::Origin,
+    replicas::Replicas,
     resolve::Pointer,
 };
 
@@ -35,6 +41,8 @@ pub struct Volume {
     /// The namespace and the name of the claim, which may be gone.
     pub namespace: String,
     pub claim: String,
+    /// The name of its StorageClass, which may be gone too.
+    pub class: String,
     pub is_bound: bool,
     /// Whether its claim was deleted, and it waits for no other.
     pub is_released: bool,
@@ -42,8 +50,12 @@ pub struct Volume {
     pub is_reclaimed: bool,
     /// False until a container has had the directory. There is nothing to back up before.
     pub has_directory: bool,
-    /// The node of the current generation.
+    /// `None` if the claim's files are in the directory itself.
+    pub image: Option<Image>,
+    /// The node of the current generation. Of the two nodes of a replicated volume, it is the one that may write.
     pub home: Place,
+    /// Empty unless the volume is replicated.
+    pub replicas: Replicas,
     pub origin: Origin,
     pub generations: Generations,
     pub backups: Backups,
@@ -121,6 +133,13 @@ impl Volume {
         pointer(&self.name, &self.home.node, &self.generations, &self.origin)
     }
 
+    /// The pointer as a node with a copy of a replicated volume needs it.
+    pub fn pointer_on(&self, node: &str) -> Pointer {
+        let mut pointer = self.pointer();
+        node.clone_into(&mut pointer.to.node);
+        pointer
+    }
+
     /// The claim as a command takes it.
     pub fn argument(&self) -> String {
         format!("-n {} {}", self.namespace, self.claim)
@@ -182,6 +201,7 @@ impl Volume {
         self.generations.leftovers.clear();
         self.generations.problem = None;
         self.generations.check = Some(check);
+        self.doubt_replicas();
     }
 
     /// Points to another generation.

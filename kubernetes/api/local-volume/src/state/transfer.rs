@@ -59,7 +59,7 @@ pub enum Source {
 }
 
 /// A snapshot in a repository. Both ids are in hexadecimal.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Backup {
     /// The volume that has the repository. It is another one for a restore into a new claim.
     pub volume: String,
@@ -157,15 +157,19 @@ impl Volume {
     pub fn commit(&mut self) {
         let Some(transfer) = self.transfer.take() else { return };
         let former = self.pointer().to;
+        let is_copied = transfer.source == Source::Home;
         if former.node != transfer.to.node {
-            let is_copied = transfer.source == Source::Home;
             self.generations.leftovers.push(Leftover {
                 generation: former.generation.id,
-                node: former.node,
+                node: former.node.clone(),
                 is_copied,
             });
         }
         self.point_to(transfer.generation, transfer.to);
+        let is_same_image = matches!(transfer.source, Source::Existing(chosen) if self.is_current_copy(chosen.stamp));
+        if self.is_replicated() && !is_same_image {
+            self.start_replicas(&former.node, is_copied);
+        }
         self.generations.check = None;
         self.backups.incomplete = transfer.lost;
     }

@@ -15,6 +15,7 @@ use api_types::{
 };
 use cluster_config::cluster_info;
 use credentials::{certificates::KUBELET_CLIENT_USER, kubeconfig::ADMIN_GROUP};
+use local_volume::image::Kind;
 
 use self::{
     rbac::{cluster_role, cluster_role_binding, group, role_ref, rule, service_account, user},
@@ -151,13 +152,22 @@ async fn delete_retired<K: BuiltIn>(client: &Client) -> Result<(), Error> {
 }
 
 pub async fn reconcile_storage_class(client: Client) -> Result<(), Error> {
-    let mut class = StorageClass::from_json(&controllers::local_path_class())?;
+    let mut class = StorageClass::from_json(&controllers::storage_class(Kind::Directory))?;
     // Of several default classes the newest wins, so this one would take new claims from the administrator's.
     let is_default = |other: &StorageClass| DEFAULT_CLASS.iter().any(|key| other.annotation(key) == Some("true"));
     if client.api::<StorageClass>().list(&Selection::all()).await?.iter().any(is_default) {
         class.metadata.annotations.remove(DEFAULT_CLASS[0]);
     }
     reconcile(&client, &class).await
+}
+
+/// The default class, and those whose volumes a server provisions.
+pub async fn reconcile_storage_classes(client: Client) -> Result<(), Error> {
+    reconcile_storage_class(client.clone()).await?;
+    for kind in [Kind::Disk, Kind::Replicated] {
+        reconcile(&client, &StorageClass::from_json(&controllers::storage_class(kind))?).await?;
+    }
+    Ok(())
 }
 
 pub async fn reconcile_dns_service(client: Client, addresses: Vec<IpAddr>) -> Result<(), Error> {

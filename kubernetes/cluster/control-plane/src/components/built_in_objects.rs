@@ -6,7 +6,7 @@ use cluster_config::built_ins::BuiltIn;
 use host::supervisor::Supervisor;
 use node_agent::node::Node;
 
-/// Creates or removes the DNS Service and the StorageClass, at a server's start and whenever `--disable` changes.
+/// Creates or removes the DNS Service and the StorageClasses, at a server's start and whenever `--disable` changes.
 pub fn start(supervisor: &mut Supervisor, node: &Node, client: &Client) -> anyhow::Result<()> {
     let addresses = node.ranges.dns_addresses()?;
     let creator = client.clone();
@@ -16,6 +16,10 @@ pub fn start(supervisor: &mut Supervisor, node: &Node, client: &Client) -> anyho
 
     let creator = client.clone();
     let remover = client.clone();
+    #[cfg(feature = "embedded-store")]
+    let create = move |_| objects::reconcile_storage_classes(creator.clone());
+    // Such a build has no provisioner for images.
+    #[cfg(not(feature = "embedded-store"))]
     let create = move |_| objects::reconcile_storage_class(creator.clone());
     let remove = move || remove::local_path(remover.clone());
     supervisor.spawn("StorageClass", node.built_ins.switch(BuiltIn::LocalPath, create, remove));

@@ -31,7 +31,7 @@ use network::{NodeNetwork, policies::PodSource, reachability::Reachability};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{built_ins::BuiltIns, keys::run_kubelet, volumes, wireguard};
+use crate::{built_ins::BuiltIns, keys::run_kubelet, replicas, volumes, wireguard};
 
 #[derive(Clone)]
 pub struct Node {
@@ -226,6 +226,12 @@ impl Node {
             let tasks = stop.run_until_cancelled_owned(volumes::run(client.clone(), of_kubelet.clone()));
             // Starting a worker waits for the node's disk.
             isolation::run(tasks.map(|_| anyhow::Ok(())))
+        });
+
+        let shared = (node.clone(), self.name.clone(), local_volumes.clone());
+        supervisor.spawn("replicated volumes", move |stop| {
+            let (client, name, volumes) = shared.clone();
+            stop.run_until_cancelled_owned(replicas::run(client, name, volumes)).map(|_| anyhow::Ok(()))
         });
 
         let embedding = kubelet::Embedding {

@@ -16,7 +16,7 @@ mod capture;
 mod dump;
 mod fetched;
 pub mod protocol;
-mod server;
+pub(crate) mod server;
 mod task;
 mod transfer;
 pub mod worker;

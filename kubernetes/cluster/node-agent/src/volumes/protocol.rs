@@ -5,6 +5,8 @@
 //! |---|---|---|
 //! | `POST tasks` | [`Poll`] | [`Tasks`]: at once unless [`Poll::is_current`], else at a change or after [`POLL_TIME`] |
 //! | `POST reports` | [`Report`] | 2xx once it is recorded, and also if its task is no longer due |
+//! | `POST replicas` | [`Versions`] | [`Versions`]: at once if they differ, else at a change or after [`POLL_TIME`] |
+//! | `POST replica` | [`ReplicaRequest`] | [`ReplicaAnswer`], from the store's majority |
 //! | `GET repositories/VOLUME/REPOSITORY/KIND` | | a JSON array of [`File`] |
 //! | `GET repositories/VOLUME/REPOSITORY/KIND/ID[?offset=N&length=N]` | | the bytes; 404 if there is no such file |
 //! | `PUT repositories/VOLUME/REPOSITORY/KIND/ID` | the bytes | 2xx, also if the file is there already |
@@ -16,11 +18,13 @@
 //! recorded; the node cancels a task that leaves it. A task that is still listed [`REPEAT_DELAY`] after its report runs
 //! again. A node without any task still polls, so a server that has nothing to do holds the request too.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use http::StatusCode;
 use local_volume::{
+    image::Image,
     origin::Origin,
+    replicas::{Replicas, Request},
     resolve::Pointer,
     task::{Action, Failure, Outcome},
 };
@@ -45,6 +49,8 @@ pub const TARGET_FULL: StatusCode = StatusCode::CONFLICT;
 pub enum Route {
     Tasks,
     Reports,
+    Replicas,
+    Replica,
     /// Without an `id`, the list of all files of that kind. The parts are not validated.
     Files {
         volume: String,
@@ -61,6 +67,8 @@ impl Route {
         match parts[..] {
             ["tasks"] => Some(Self::Tasks),
             ["reports"] => Some(Self::Reports),
+            ["replicas"] => Some(Self::Replicas),
+            ["replica"] => Some(Self::Replica),
             ["repositories", volume, repository, kind, ref id @ ..] if id.len() <= 1 => Some(Self::Files {
                 volume: volume.to_owned(),
                 repository: repository.to_owned(),
@@ -75,6 +83,8 @@ impl Route {
         match self {
             Self::Tasks => format!("{PREFIX}tasks"),
             Self::Reports => format!("{PREFIX}reports"),
+            Self::Replicas => format!("{PREFIX}replicas"),
+            Self::Replica => format!("{PREFIX}replica"),
             Self::Files { volume, repository, kind, id } => {
                 let id = id.as_ref().map(|id| format!("/{id}")).unwrap_or_default();
                 format!("{PREFIX}repositories/{volume}/{repository}/{kind}{id}")
@@ -117,6 +127,7 @@ pub struct Task {
     pub volume: String,
     /// An absolute path whose last part is `volume`.
     pub directory: PathBuf,
+    pub image: Option<Image>,
     pub namespace: String,
     pub claim: String,
     /// `None` for an action that needs none.
@@ -149,6 +160,46 @@ pub struct Report {
     pub volume: String,
     pub request: String,
     pub outcome: Outcome,
+}
+
+/// The resource version of each replicated volume that has a copy on the node, or a former one.
+pub type Versions = BTreeMap<String, String>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicaRequest {
+    pub volume: String,
+    /// The epoch that the node knew before it looked at its device.
+    pub epoch: u64,
+    pub request: Request,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaAnswer {
+    pub is_granted: bool,
+    /// The state after the request. `None` if the volume is gone, or has nothing on the node.
+    pub assignment: Option<Assignment>,
+}
+
+/// A replicated volume, as one of its nodes gets it.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Assignment {
+    pub version: String,
+    pub directory: PathBuf,
+    /// The claim as a command takes it.
+    pub claim: String,
+    pub image: Image,
+    /// It names the node that asks.
+    pub pointer: Pointer,
+    pub home: String,
+    pub replicas: Replicas,
+    /// Whether the volume is held, or is about to get another generation.
+    pub is_busy: bool,
+    pub is_reclaimed: bool,
+    pub trash_seconds: u64,
+    /// By this the two copies know each other. It is empty for any other node.
+    pub secret: String,
 }
 
 /// The kind of an error that a repository has given.
@@ -193,7 +244,7 @@ mod tests {
             kind: "data".into(),
             id: id.map(str::to_owned),
         };
-        for route in [Route::Tasks, Route::Reports, files(None), files(Some("cd"))] {
+        for route in [Route::Tasks, Route::Reports, Route::Replicas, Route::Replica, files(None), files(Some("cd"))] {
             assert_eq!(Route::parse(&format!("{}/a/b", route.path())), None);
             assert_eq!(Route::parse(&route.path()), Some(route));
         }

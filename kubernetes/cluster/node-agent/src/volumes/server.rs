@@ -10,15 +10,20 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
 use restic::{FileKind, Id, MAX_FILE_BYTES, Storage};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
 
-use super::protocol::{File, POLL_TIME, Poll, Report, Route, TARGET_FULL, Tasks};
+use super::protocol::{
+    File, POLL_TIME, Poll, ReplicaAnswer, ReplicaRequest, Report, Route, TARGET_FULL, Tasks, Versions,
+};
 
 /// The limit of a poll or a report.
 const CALL_TIMEOUT: Duration = POLL_TIME.saturating_add(Duration::from_secs(30));
+/// The limit of a request about a replicated volume, whose I/O may wait for it. The server may have died with the peer.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit of one attempt to transfer a file. It allows for a slow link.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a transfer is tried again after its first failure. It outlasts the restart of a server.
@@ -49,8 +54,25 @@ impl Server {
     }
 
     pub async fn tasks(&self, poll: &Poll) -> Result<Tasks, Error> {
-        let poll = serde_json::to_vec(poll).map_err(transport)?;
-        let response = self.send(Method::POST, &Route::Tasks.path(), poll.into(), CALL_TIMEOUT).await?;
+        self.call(Route::Tasks, poll, CALL_TIMEOUT).await
+    }
+
+    pub async fn replicas(&self, known: &Versions) -> Result<Versions, Error> {
+        self.call(Route::Replicas, known, CALL_TIMEOUT).await
+    }
+
+    pub async fn replica(&self, request: &ReplicaRequest) -> Result<ReplicaAnswer, Error> {
+        self.call(Route::Replica, request, DECISION_TIMEOUT).await
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        route: Route,
+        body: &impl Serialize,
+        limit: Duration,
+    ) -> Result<T, Error> {
+        let body = serde_json::to_vec(body).map_err(transport)?;
+        let response = self.send(Method::POST, &route.path(), body.into(), limit).await?;
         serde_json::from_slice(&response).map_err(transport)
     }
 

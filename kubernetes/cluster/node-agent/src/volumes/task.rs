@@ -188,7 +188,7 @@ impl Runner {
         set: &[Task],
         unused: &mut Option<Unused>,
     ) -> anyhow::Result<Outcome> {
-        let volume = self.volumes.volume(&task.volume, &task.directory).await?;
+        let volume = self.volumes.volume(&task.volume, &task.directory, task.image.as_ref()).await?;
         match &task.action {
             Action::Backup { is_final: false } => Ok(self.back_up_in_set(task, set).await),
             Action::Fetch { snapshot } => {
@@ -337,7 +337,7 @@ impl Runner {
         task: &Task,
         turn: &mut Option<Vec<OwnedSemaphorePermit>>,
     ) -> anyhow::Result<(LocalVolume, Id)> {
-        let volume = self.volumes.volume(&task.volume, &task.directory).await?;
+        let mut volume = self.volumes.volume(&task.volume, &task.directory, task.image.as_ref()).await?;
         if turn.is_none() {
             *turn = Some(self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?);
         }
@@ -346,6 +346,7 @@ impl Runner {
         let successor =
             if let Action::Seal { successor, .. } = &task.action { Some(successor.generation.id) } else { None };
         let generation = volume.with_disk(move |disk| disk.activate_for_backup(&pointer, successor, &claim)).await?;
+        volume.open().await?;
         Ok((volume, generation.id))
     }
 
@@ -362,7 +363,7 @@ impl Runner {
         tags.push(format!("{GENERATION_TAG}{generation}"));
         tags.extend(task.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
         // The staged files have no names, so they need no directory of their own, and go with the worker.
-        let backup = repository.begin_backup(&volume.directory(), volume.root(), &tags).await?;
+        let backup = repository.begin_backup(&volume.files(), volume.root(), &tags).await?;
         if let Some(dump) = dump {
             dump.check_is_unchanged(volume).await?;
         }
@@ -380,8 +381,9 @@ impl Runner {
         let repository = self.repository(task)?;
         let snapshot = id.parse()?;
         let _turn = self.lanes.turn(volume.root(), None).await?;
-        let scratch = volume.scratch(0o700).await?;
-        let restored = volume.within_space(repository.restore(snapshot, &scratch.path(), on_damage)).await??;
+        let download = volume.begin_download().await?;
+        let restored = volume.within_space(repository.restore(snapshot, &download.path, on_damage)).await??;
+        let scratch = download.finish().await?;
         let left_out = restored.unsupported_xattrs;
         let lost = restored.incomplete;
         if !left_out.is_empty() {

@@ -64,8 +64,7 @@ impl Runner {
     async fn stage(&self, task: &Task, volume: &LocalVolume, content: &Content) -> anyhow::Result<Option<Scratch>> {
         let scratch = match content {
             Content::Existing(_) => return Ok(None),
-            // The claim's pods need not run as root.
-            Content::Empty => volume.scratch(0o777).await?,
+            Content::Empty => volume.empty().await?,
             // Only a fetch may lack files, since only its loss is reported to the command.
             Content::Snapshot(id) => match self.fetched.take(&task.volume, id) {
                 Some(scratch) => scratch,

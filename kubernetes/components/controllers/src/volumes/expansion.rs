@@ -48,6 +48,8 @@ impl Controller for VolumeExpansion {
             expanded.status.capacity = [(STORAGE, request)].into();
             let event = Event::normal(claim, "VolumeResizeSuccessful", format!("Resized volume {}", volume.name()));
             plan.write(Write::update_status(expanded).on_success(event));
+        } else if local_volume::state::kind(&volume).is_some() {
+            // A server expands an image, once its nodes have the room.
         } else if let Some(csi) = &volume.spec.csi {
             let message = format!("waiting for the resizer of CSI driver {}", csi.driver);
             plan.events.push(Event::normal(claim, "ExternalExpanding", message));

@@ -1,6 +1,9 @@
 //! The local-path provisioner: volumes that are directories on a node, for clusters without other storage. The kubelet
 //! creates the directory when a pod first uses it, and a [remover](super::remover) pod removes it.
 //!
+//! The classes `disk` and `replicated` have an image in such a directory. A server chooses their nodes, since that needs
+//! the nodes' room, and gets the PersistentVolume from here.
+//!
 //! The kubelet must not create a directory again that is missing later, as on a disk that is not mounted. It cannot
 //! write to the PersistentVolume, so the provisioner records there when a container has had the directory.
 
@@ -16,8 +19,9 @@ use api_types::{
     storage::{StorageClass, VolumeBindingMode},
 };
 use local_volume::{
+    image::Kind,
     layout::{self, DEFAULT_ROOT},
-    state::{CREATED, DIRECTORY, EPHEMERAL_CLAIM, HOSTNAME_LABEL, NODE, PENDING, PROVISIONED_PATH, affinity_to},
+    state::{self, CREATED, DIRECTORY, EPHEMERAL_CLAIM, HOSTNAME_LABEL, NODE, PENDING, PROVISIONED_PATH, affinity_to},
 };
 use schema::Object;
 
@@ -29,6 +33,8 @@ pub use local_volume::state::{PROVISIONER, path, root};
 /// Holds a volume with the reclaim policy Delete until its directory is removed.
 pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
 pub const PATH_PARAMETER: &str = "path";
+/// The usual names of the parameter for a file system. Classes of images may have them.
+const FS_TYPE_PARAMETERS: [&str; 2] = ["fsType", "csi.storage.k8s.io/fstype"];
 /// The node annotation behind [`manages_directories`].
 const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 
@@ -36,7 +42,7 @@ const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 pub enum ProvisionError {
     #[error("no node is chosen; use volumeBindingMode WaitForFirstConsumer")]
     NoSelectedNode,
-    #[error("only volumeMode Filesystem is supported")]
+    #[error("only volumeMode Filesystem is supported; the classes disk and replicated have Block too")]
     BlockMode,
     #[error("data sources are not supported")]
     DataSource,
@@ -48,20 +54,21 @@ pub enum ProvisionError {
     AttributesClass,
     #[error("mountOptions are not supported")]
     MountOptions,
+    #[error("the only fsType is ext4")]
+    FileSystem,
     #[error("unknown parameter {0:?}; the only one is \"path\"")]
     UnknownParameter(Str),
     #[error("parameter path {0:?} must be an absolute path below / without \"..\"")]
     InvalidPath(Str),
 }
 
-/// The default StorageClass for a cluster that has no other.
-pub fn storage_class() -> Object {
+/// A built-in StorageClass. That of directories is the default for a cluster that has no other.
+pub fn storage_class(kind: Kind) -> Object {
+    let mut metadata = ObjectMeta::named("", kind.class());
+    metadata.annotations.extend((!kind.is_image()).then_some((class::IS_DEFAULT, "true")));
     let class = StorageClass {
-        metadata: ObjectMeta {
-            annotations: [(class::IS_DEFAULT, "true")].into(),
-            ..ObjectMeta::named("", "local-path")
-        },
-        provisioner: PROVISIONER.into(),
+        metadata,
+        provisioner: kind.provisioner().into(),
         allow_volume_expansion: Some(true),
         parameters: [(PATH_PARAMETER, DEFAULT_ROOT)].into(),
         reclaim_policy: Some(PersistentVolumeReclaimPolicy::Delete),
@@ -71,33 +78,52 @@ pub fn storage_class() -> Object {
     class.to_json()
 }
 
+/// What a claim gets from a class of this kind. The data of an ephemeral volume ends with its pod, so one copy is enough.
+pub fn kind_for(claim: &PersistentVolumeClaim, kind: Kind) -> Kind {
+    if is_ephemeral(claim) { kind.min(Kind::Disk) } else { kind }
+}
+
+fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    claim.controller().is_some_and(|owner| owner.kind == Pod::KIND)
+}
+
+fn kind_of(class: &StorageClass) -> Kind {
+    Kind::of_provisioner(&class.provisioner).unwrap_or(Kind::Directory)
+}
+
+/// The parent of the directory that the claim would get.
+pub fn root_for<'a>(claim: &PersistentVolumeClaim, class: &'a StorageClass) -> Result<&'a str, ProvisionError> {
+    check_supported(claim, class)?;
+    match class.parameters.get_str(PATH_PARAMETER).unwrap_or_default() {
+        "" => Ok(DEFAULT_ROOT),
+        path if layout::is_root(Path::new(path)) => Ok(path.trim_end_matches('/')),
+        path => Err(ProvisionError::InvalidPath(path.into())),
+    }
+}
+
 /// The volume for a claim, on the node that the scheduler selected.
 pub fn provision(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     node: &Node,
 ) -> Result<PersistentVolume, ProvisionError> {
-    check_supported(claim, class)?;
-    let root = match class.parameters.get_str(PATH_PARAMETER).unwrap_or_default() {
-        "" => DEFAULT_ROOT,
-        path if layout::is_root(Path::new(path)) => path.trim_end_matches('/'),
-        path => return Err(ProvisionError::InvalidPath(path.into())),
-    };
+    let root = root_for(claim, class)?;
+    let kind = kind_for(claim, kind_of(class));
     let name = format!("pvc-{}", claim.uid());
-    let path = format!("{root}/{name}");
+    let path = state::path_for(kind, &format!("{root}/{name}"));
     let policy = match &class.reclaim_policy {
         None | Some(PersistentVolumeReclaimPolicy::Unset) => PersistentVolumeReclaimPolicy::Delete,
         Some(policy) => policy.clone(),
     };
     let mut metadata = ObjectMeta::named("", &name);
     metadata.annotations.extend([
-        (PROVISIONED_BY, PROVISIONER),
+        (PROVISIONED_BY, kind.provisioner()),
         (BOUND_BY_CONTROLLER, "yes"),
         (NODE, node.name()),
         (PROVISIONED_PATH, &path),
         (DIRECTORY, PENDING),
     ]);
-    if claim.controller().is_some_and(|owner| owner.kind == Pod::KIND) {
+    if is_ephemeral(claim) {
         metadata.annotations.insert(EPHEMERAL_CLAIM, claim.uid());
     }
     if policy == PersistentVolumeReclaimPolicy::Delete {
@@ -107,14 +133,15 @@ pub fn provision(
         access_modes: claim.spec.access_modes.clone(),
         capacity: [(matching::STORAGE, matching::requested(claim))].into(),
         claim_ref: Some(claim.object_reference().into()),
-        node_affinity: Some(affinity_to(node.label(HOSTNAME_LABEL).unwrap_or(node.name()), false).into()),
+        node_affinity: Some(affinity_to(&[node.label(HOSTNAME_LABEL).unwrap_or(node.name())], false).into()),
         persistent_volume_reclaim_policy: policy,
         storage_class_name: class::of_claim(claim).into(),
-        volume_mode: Some(PersistentVolumeMode::Filesystem),
+        volume_mode: claim.spec.volume_mode.clone().or(Some(PersistentVolumeMode::Filesystem)),
+        mount_options: class.mount_options.clone(),
         ..PersistentVolumeSpec::default()
     };
     // Backup tools skip hostPath volumes, which do not appear in the pod's directory on the node.
-    if manages_directories(node) {
+    if manages_directories(node) || kind.is_image() {
         spec.local = Some(LocalVolumeSource { path: path.into(), ..Default::default() }.into());
     } else {
         let type_ = Some(HostPathType::DirectoryOrCreate);
@@ -125,7 +152,9 @@ pub fn provision(
 
 fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), ProvisionError> {
     let spec = &claim.spec;
-    if spec.volume_mode == Some(PersistentVolumeMode::Block) {
+    let is_directory = !kind_of(class).is_image();
+    let is_known = |name: &str| name == PATH_PARAMETER || (!is_directory && FS_TYPE_PARAMETERS.contains(&name));
+    if is_directory && spec.volume_mode == Some(PersistentVolumeMode::Block) {
         Err(ProvisionError::BlockMode)
     } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         Err(ProvisionError::DataSource)
@@ -135,9 +164,13 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
         Err(ProvisionError::Selector)
     } else if spec.volume_attributes_class_name.as_ref().is_some_and(|name| !name.is_empty()) {
         Err(ProvisionError::AttributesClass)
-    } else if !class.mount_options.is_empty() {
+    } else if is_directory && !class.mount_options.is_empty() {
         Err(ProvisionError::MountOptions)
-    } else if let Some(name) = class.parameters.keys().find(|name| *name != PATH_PARAMETER) {
+    } else if !is_directory
+        && FS_TYPE_PARAMETERS.iter().any(|name| class.parameters.get_str(name).is_some_and(|it| it != "ext4"))
+    {
+        Err(ProvisionError::FileSystem)
+    } else if let Some(name) = class.parameters.keys().find(|name| !is_known(name)) {
         Err(ProvisionError::UnknownParameter(name.clone()))
     } else {
         Ok(())
@@ -146,7 +179,7 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
 
 /// Whether this is a local-path volume whose directory is not known to have been created.
 pub fn awaits_directory(volume: &PersistentVolume) -> bool {
-    volume.annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume.annotation(DIRECTORY) != Some(CREATED)
+    state::kind(volume).is_some() && volume.annotation(DIRECTORY) != Some(CREATED)
 }
 
 /// Records that the directory exists, once a container has had it.
@@ -170,7 +203,10 @@ fn has_mounted(pod: &Pod, claim: &str, volume: &PersistentVolume) -> bool {
     };
     let mounts_claim = |name: &Str| {
         let containers = pod.spec.all_containers().chain(&pod.spec.ephemeral_containers);
-        containers.filter(|one| one.name == *name).flat_map(|one| &one.volume_mounts).any(|mount| is_claim(&mount.name))
+        containers.filter(|one| one.name == *name).any(|one| {
+            let devices = one.volume_devices.iter().map(|device| &device.name);
+            one.volume_mounts.iter().map(|mount| &mount.name).chain(devices).any(is_claim)
+        })
     };
     let status = &pod.status;
     let mut statuses = status

@@ -39,9 +39,10 @@ use api_types::{
 use crate::runner::View;
 pub use attach_detach::AttachDetach;
 pub use binder::VolumeBinder;
+pub use class::of_claim as class_of_claim;
 pub use ephemeral::EphemeralVolumes;
 pub use expansion::VolumeExpansion;
-pub use local_path::storage_class as local_path_class;
+pub use local_path::{kind_for, provision as provision_volume, root_for as volume_root, storage_class};
 pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
 pub use remover::VolumeOptions;
 

@@ -4,6 +4,7 @@ use api_types::{
     ApiObject,
     core::{Node, PersistentVolume, PersistentVolumePhase as Phase, PersistentVolumeReclaimPolicy as Policy, PodPhase},
 };
+use local_volume::state;
 use time::{Duration, OffsetDateTime};
 
 use super::{PROVISIONED_BY, VolumeOptions, finalizers, local_path, remover, with_phase};
@@ -32,8 +33,9 @@ pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now:
             let message = "the reclaim policy Recycle is not supported; the data is kept";
             report(volume, Phase::Failed, "VolumeFailedRecycle", message)
         }
-        Policy::Delete if provisioner == Some(local_path::PROVISIONER) && local_path::root(volume).is_none() => {
-            let message = format!("{} did not create this directory; the data is kept", local_path::PROVISIONER);
+        Policy::Delete if state::kind(volume).is_some() && local_path::root(volume).is_none() => {
+            let message =
+                format!("{} did not create this directory; the data is kept", provisioner.unwrap_or_default());
             report(volume, Phase::Failed, FAILED_DELETE, &message)
         }
         Policy::Delete if !is_external => {
@@ -123,7 +125,9 @@ fn start_remover(volume: &PersistentVolume, node: &Node, options: VolumeOptions,
             return Ok(plan);
         }
     }
-    if !has_turn(volume, node, view) {
+    // A server first leaves a replicated volume with one copy, which may be on the other node.
+    let has_two_copies = state::Volume::read(volume).is_ok_and(|state| state.replicas.copies.len() > 1);
+    if has_two_copies || !has_turn(volume, node, view) {
         return Ok(Plan::none());
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.

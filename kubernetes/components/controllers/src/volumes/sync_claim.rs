@@ -7,6 +7,7 @@ use api_types::{
     core::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase as Phase, PersistentVolumePhase},
     storage::{StorageClass, VolumeBindingMode},
 };
+use local_volume::image::Kind;
 
 use super::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, claim_uid, class, k3s,
@@ -90,6 +91,8 @@ fn sync_unbound(claim: &PersistentVolumeClaim, provisions: bool, view: &View) ->
             pending(claim, Some(Event::normal(claim, "FailedBinding", message)))
         }
         Some(class) if class.provisioner == local_path::PROVISIONER => provision_local_path(claim, &class, &[], view),
+        // A server provisions images, and says why if it cannot.
+        Some(class) if Kind::of_provisioner(&class.provisioner).is_some() => pending(claim, None),
         Some(class) if class.provisioner == k3s::PROVISIONER => provision_for_k3s(claim, &class, view),
         Some(class) => provision_externally(claim, &class.provisioner, ""),
         None if !class_name.is_empty() => {

@@ -101,16 +101,13 @@ impl Cgroups {
     /// be frozen, as in a call to a disk that hangs.
     pub async fn freeze(&self, uids: &[&str], limit: Duration) -> io::Result<Frozen> {
         let interface = self.freezer();
-        let all = self.freezable_pods();
         let mut cgroups = Vec::new();
         for uid in uids {
-            let plain = format!("/pod{uid}");
-            let slice = format!("-pod{}.slice", uid.replace('-', "_"));
-            let is_own = |path: &&PathBuf| [&plain, &slice].iter().any(|end| path.to_string_lossy().ends_with(*end));
-            if !all.iter().any(|path| is_own(&path)) {
+            let own = self.of_either_driver(uid);
+            if own.is_empty() {
                 return Err(io::Error::new(io::ErrorKind::NotFound, format!("the pod {uid} has no freezer cgroup")));
             }
-            cgroups.extend(all.iter().filter(is_own).cloned());
+            cgroups.extend(own);
         }
         let watchdog = start_watchdog(interface, &cgroups, limit + WATCHDOG_DELAY)?;
         let frozen = Frozen { interface, cgroups, watchdog };
@@ -134,6 +131,14 @@ impl Cgroups {
                 interface.thaw(&cgroup);
             }
         }
+    }
+
+    /// The pod's cgroups in the freezer's hierarchy, whichever driver has made them.
+    pub(super) fn of_either_driver(&self, uid: &str) -> Vec<PathBuf> {
+        let ends = [format!("/pod{uid}"), format!("-pod{}.slice", uid.replace('-', "_"))];
+        let mut all = self.freezable_pods();
+        all.retain(|path| ends.iter().any(|end| path.to_string_lossy().ends_with(end)));
+        all
     }
 
     fn freezer(&self) -> &'static Interface {

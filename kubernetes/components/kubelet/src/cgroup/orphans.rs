@@ -25,9 +25,11 @@ impl Cgroups {
     /// Kills the processes in a pod's cgroup, and gives them a moment to exit.
     pub(crate) async fn kill_pod(&self, uid: &str) {
         let paths = self.possible_paths(uid);
+        // A container outlives a change of the driver.
+        let earlier = self.of_either_driver(uid);
         for _ in 0..KILL_ROUNDS {
             let cgroups = self.hierarchies().into_iter().flat_map(|tree| paths.each_ref().map(|path| tree.join(path)));
-            if cgroups.map(|cgroup| kill(&cgroup)).sum::<usize>() == 0 {
+            if cgroups.chain(earlier.iter().cloned()).map(|cgroup| kill(&cgroup)).sum::<usize>() == 0 {
                 return;
             }
             // Poll, because version 1 has no event for an empty cgroup.

@@ -2,10 +2,11 @@
 //!
 //! | request | effect |
 //! |---|---|
-//! | `GET ?root=PATH&lastWrite=VOLUME` | a [`held::Root`] for each root that is known or named |
+//! | `GET ?root=PATH&lastWrite=VOLUME&room=CLASS` | a [`held::Root`] for each root that is known or named |
 //! | `DELETE ?directory=PATH&generation=ID` | deletes that generation of the volume with that path |
 //!
-//! Both parameters of `GET` may be repeated. `lastWrite=former` stands for all directories that are not at a volume's path.
+//! `room=disk` or `room=replicated` asks for the room for images, and what they lack. The other parameters may be repeated.
+//! `lastWrite=former` stands for all directories that are not at a volume's path.
 
 #![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 
@@ -22,6 +23,7 @@ use local_volume::{
     disk::{Files as _, entries},
     generation::Id,
     held,
+    image::Kind,
     layout::{self, RECORDS, Spot, TRASH},
 };
 use tokio::time::timeout;
@@ -29,7 +31,7 @@ use tokio::time::timeout;
 use crate::{
     Options, blocking,
     tree::at,
-    volume::{in_use, root::Root, trash},
+    volume::{image_file::space, in_use, root::Root, trash},
 };
 
 /// How long a root may take to be read. Its disk may hang.
@@ -50,10 +52,14 @@ pub async fn read(options: &Options, query: &str) -> Vec<held::Root> {
     let roots: BTreeSet<PathBuf> = named.chain(known.iter().cloned()).collect();
     let reads = roots.into_iter().map(|path| async move {
         let own_path = path.clone();
-        let node = options.node_name.clone();
+        let options = options.clone();
         let measured = parameters(query, "lastWrite");
-        let read =
-            timeout(READ_TIMEOUT, blocking::on_path(&path, move || read_root(&own_path, &node, &measured))).await;
+        let class = parameters(query, "room").pop();
+        let read = move || {
+            let room = class.as_ref().map(|class| space::room(&options, &own_path, class == Kind::Replicated.class()));
+            Ok(held::Root { room: room.transpose()?, ..read_root(&own_path, &options.node_name, &measured)? })
+        };
+        let read = timeout(READ_TIMEOUT, blocking::on_path(&path, read)).await;
         let read = read.unwrap_or_else(|_| Err(at(&path)(io::Error::other("the disk does not respond"))));
         read.unwrap_or_else(|error| held::Root { path, error: Some(error.to_string()), ..held::Root::default() })
     });
@@ -83,7 +89,7 @@ pub fn read_root(path: &Path, node: &str, measured: &[String]) -> io::Result<hel
     };
     let volumes = names.into_iter().map(|name| (name.to_owned(), read(name).map_err(|error| error.to_string())));
     let has_been_used = root.is_private(RECORDS)? || root.is_private(TRASH)?;
-    Ok(held::Root { path: path.to_owned(), error: None, has_been_used, volumes: volumes.collect() })
+    Ok(held::Root { path: path.to_owned(), error: None, has_been_used, volumes: volumes.collect(), room: None })
 }
 
 /// The newest modification time in a tree, from the top down. It gives up at the deadline.

@@ -6,25 +6,28 @@
 //! | `policy` | a pod's annotations for that |
 //! | `hooks` | runs the commands in them |
 //! | `inventory` | lists what the node's disks hold |
+//! | `replicas` | the devices of replicated volumes |
 
 mod hooks;
 pub mod inventory;
 mod pause;
 mod policy;
+mod replicas;
 
 use std::{
     fs::Metadata,
     io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use api_types::{ApiObject as _, core::NodeConditionType};
+use api_types::ApiObject as _;
 use local_volume::{
     disk::Disk,
+    image::Image,
     layout::{WORKSPACE, root_of},
+    replicas::Demand,
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -35,10 +38,22 @@ use crate::{
     host::Host,
     time::duration_text,
     tree::at,
-    volume::{gate, in_use, root::Root, trash, workspace::Scratch},
+    volume::{
+        gate,
+        image_file::{
+            self, Lease,
+            create::{NewImage, Trash},
+            space::eviction_threshold,
+        },
+        in_use,
+        root::Root,
+        trash,
+        workspace::Scratch,
+    },
 };
 pub(crate) use hooks::finish_interrupted;
 pub use pause::Protection;
+pub use replicas::Barred;
 
 const USERS_PERIOD: Duration = Duration::from_millis(500);
 const SPACE_PERIOD: Duration = Duration::from_millis(200);
@@ -61,7 +76,7 @@ pub enum VolumeError {
     Annotation { pod: String, annotation: String, expected: &'static str },
     #[error("pod {pod}: the {phase} hook failed: {cause}")]
     Hook { pod: String, phase: &'static str, cause: String },
-    #[error("cannot freeze the volume's pods: {0}; the pod annotation {key}: \"0\" turns the freeze off", key = policy::FREEZE)]
+    #[error("cannot freeze the volume or its pods: {0}; the pod annotation {key}: \"0\" turns the freeze off", key = policy::FREEZE)]
     Freeze(#[source] io::Error),
     #[error(
         "the copy needed a longer freeze than {}; allow one with the pod annotation {key}",
@@ -104,12 +119,25 @@ impl LocalVolumes {
     }
 
     /// Refuses any path but `…/pvc-UID` for the PersistentVolume `pvc-UID`. It waits until the kubelet runs.
-    pub async fn volume(&self, name: &str, directory: &Path) -> Result<LocalVolume, VolumeError> {
+    pub async fn volume(
+        &self,
+        name: &str,
+        directory: &Path,
+        image: Option<&Image>,
+    ) -> Result<LocalVolume, VolumeError> {
         let refusal = || VolumeError::NotAVolume { volume: name.to_owned(), directory: directory.to_owned() };
         let root = root_of(name, directory).ok_or_else(refusal)?;
         let options = Arc::new(self.host().await.options.clone());
         trash::learn(root);
-        Ok(LocalVolume { kubelet: self.clone(), options, root: root.to_owned(), name: name.to_owned() })
+        let image = image.cloned();
+        Ok(LocalVolume {
+            kubelet: self.clone(),
+            options,
+            root: root.to_owned(),
+            name: name.to_owned(),
+            image,
+            lease: None,
+        })
     }
 
     /// Makes the pods that wait for a volume try again now.
@@ -131,11 +159,54 @@ pub struct LocalVolume {
     options: Arc<Options>,
     root: PathBuf,
     name: String,
+    image: Option<Image>,
+    lease: Option<Lease>,
+}
+
+/// The place into which a backup is restored.
+pub struct Download {
+    /// An empty directory.
+    pub path: PathBuf,
+    content: Staged,
+}
+
+enum Staged {
+    Directory(Scratch),
+    Image(Box<NewImage>),
+}
+
+impl Download {
+    /// Returns the directory from which a generation can be installed.
+    pub async fn finish(self) -> Result<Scratch, VolumeError> {
+        match self.content {
+            Staged::Directory(scratch) => Ok(scratch),
+            Staged::Image(image) => Ok(image.finish(Trash::Keep).await?),
+        }
+    }
 }
 
 impl LocalVolume {
     pub fn directory(&self) -> PathBuf {
         self.root.join(&self.name)
+    }
+
+    /// Makes the [`Self::files`] available until this is dropped.
+    pub async fn open(&mut self) -> Result<(), VolumeError> {
+        let Some(image) = &self.image else { return Ok(()) };
+        let lease = Lease::new(&self.name, Demand::Backup);
+        image_file::open(&self.options, &lease, &self.directory(), image).await?;
+        self.lease = Some(lease);
+        Ok(())
+    }
+
+    /// The directory that a backup copies. For a raw device, that is the one with its image.
+    pub fn files(&self) -> PathBuf {
+        self.own_file_system().unwrap_or_else(|| self.directory())
+    }
+
+    /// The mount point, if the volume has a file system to itself.
+    fn own_file_system(&self) -> Option<PathBuf> {
+        self.image.as_ref().filter(|image| !image.is_block).map(|_| image_file::data(&self.name))
     }
 
     pub fn node(&self) -> &str {
@@ -163,8 +234,26 @@ impl LocalVolume {
         self.on_disk(move || Root(&root).with_disk(&name, &options.node_name, &mut work)).await
     }
 
+    /// A generation without data, which can be installed.
+    pub async fn empty(&self) -> Result<Scratch, VolumeError> {
+        match &self.image {
+            Some(image) => Ok(NewImage::new(&self.options, &self.root, image).await?.into_empty().await?),
+            // The claim's pods need not run as root.
+            None => self.scratch(0o777).await,
+        }
+    }
+
+    pub async fn begin_download(&self) -> Result<Download, VolumeError> {
+        let Some(image) = &self.image else {
+            let scratch = self.scratch(0o700).await?;
+            return Ok(Download { path: scratch.path(), content: Staged::Directory(scratch) });
+        };
+        let image = NewImage::new(&self.options, &self.root, image).await?;
+        Ok(Download { path: image.open(Trash::Keep).await?, content: Staged::Image(Box::new(image)) })
+    }
+
     /// An empty directory with this mode, from which a generation can be installed.
-    pub async fn scratch(&self, mode: u32) -> Result<Scratch, VolumeError> {
+    async fn scratch(&self, mode: u32) -> Result<Scratch, VolumeError> {
         let scratch = Scratch::reserve(&self.root, self.node());
         let root = self.root.clone();
         let path = scratch.path();
@@ -200,7 +289,7 @@ impl LocalVolume {
 
     /// `None` if the volume has no directory of this [`Self::dump_name`]. A link is none.
     pub async fn dump_metadata(&self, name: &str) -> Result<Option<Metadata>, VolumeError> {
-        let path = self.directory().join(name);
+        let path = self.files().join(name);
         #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
         let read = move || match path.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -217,6 +306,7 @@ impl LocalVolume {
             if self.users().await?.is_empty() {
                 let hold = gate::hold(&self.name).await;
                 if self.users().await?.is_empty() {
+                    image_file::sweep(&self.options, &self.name).await?;
                     return Ok(Unused { _hold: Arc::new(hold) });
                 }
             }
@@ -235,17 +325,9 @@ impl LocalVolume {
     async fn least_space(&self) -> Result<i64, VolumeError> {
         let root = self.root.clone();
         let options = self.options.clone();
-        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
         let measure = move || {
-            let device = |path: &Path| path.metadata().map(|found| found.dev()).map_err(at(path));
             let found = disk(&root)?;
-            let is_nodes_disk = device(&root)? == device(&options.root_dir)?;
-            let thresholds = options.pressure.list.iter().filter(|threshold| {
-                let signal = threshold.signal;
-                is_nodes_disk && signal.condition() == NodeConditionType::DiskPressure && signal.resource() != "inodes"
-            });
-            let threshold = thresholds.map(|threshold| threshold.least.of(found.capacity)).max();
-            Ok(least_space(found.available, threshold.unwrap_or(0)))
+            Ok(least_space(found.available, eviction_threshold(&options, &root, found)?))
         };
         self.on_disk(measure).await
     }

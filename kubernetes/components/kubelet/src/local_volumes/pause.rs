@@ -4,9 +4,11 @@
 //! hold back starts ─> pre hooks ─> freeze ─> capture ─> thaw ─> post hooks ─> allow starts
 //! ```
 //!
+//! If all volumes have file systems of their own, those are frozen instead of the pods, which can go on reading.
+//!
 //! The thaw and the post hooks also follow an error, and a caller that drops the future.
 
-use std::{convert::Infallible, future::pending, io, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, io, path::PathBuf, sync::Arc, time::Duration};
 
 use api_types::ApiObject;
 use futures::future::{join_all, try_join_all};
@@ -17,7 +19,10 @@ use super::{
     hooks::{self, RunningPod},
     policy::Policy,
 };
-use crate::{host::Host, volume::gate};
+use crate::{
+    host::Host,
+    volume::{gate, image_file},
+};
 
 /// How long a copy waits for containers that start or stop, and for the pods' other volumes.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,11 +84,12 @@ impl LocalVolume {
         let settled = timeout(SETTLE_TIMEOUT, Self::settle(&volumes, &host)).await;
         let (guards, uids, pods) = settled.map_err(|_| VolumeError::Busy(SETTLE_TIMEOUT))??;
 
+        let file_systems: Option<Vec<PathBuf>> = volumes.iter().map(|volume| volume.own_file_system()).collect();
         // The task outlives this future, and goes on when the sender is dropped.
         let (captured, is_captured) = oneshot::channel::<()>();
         let post_hooks = host::task::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
         let result = tokio::select! {
-            result = protect(&host, &pods, freezes, capture) => result,
+            result = protect(&host, &pods, file_systems, freezes, capture) => result,
             () = gate::stop_requested(&uids) => Err(VolumeError::Interrupted),
         };
         drop(captured);
@@ -130,6 +136,7 @@ async fn resume(
 async fn protect<F: Future>(
     host: &Host,
     pods: &[RunningPod],
+    file_systems: Option<Vec<PathBuf>>,
     freezes: bool,
     capture: impl FnOnce(Duration, Option<Duration>) -> F,
 ) -> Result<(Protection, Option<F::Output>), VolumeError> {
@@ -163,9 +170,14 @@ async fn protect<F: Future>(
         timeout(limit, capture(limit, freeze)).await.map_err(|_| VolumeError::TooSlow(limit))?
     } else {
         let while_frozen = async {
-            let frozen = host.cgroups.freeze(&to_freeze, limit).await?;
-            let output = capture(limit, freeze).await;
-            if frozen.is_lifted()? { Err(io::Error::other("something else has thawed them")) } else { Ok(output) }
+            let (output, is_lifted) = if let Some(paths) = &file_systems {
+                let frozen = image_file::freeze::freeze(paths, limit).await?;
+                (capture(limit, freeze).await, !frozen.thaw().await?)
+            } else {
+                let frozen = host.cgroups.freeze(&to_freeze, limit).await?;
+                (capture(limit, freeze).await, frozen.is_lifted()?)
+            };
+            if is_lifted { Err(io::Error::other("something else has thawed them")) } else { Ok(output) }
         };
         timeout(limit, while_frozen)
             .await

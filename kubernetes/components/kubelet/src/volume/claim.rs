@@ -8,7 +8,7 @@ use api_types::{
     },
 };
 
-use local_volume::{resolve::Pointer, state};
+use local_volume::{image::Image, resolve::Pointer, state};
 
 use super::{Error, plugin::reject_remaining_source};
 use crate::{spec, time::Time};
@@ -27,8 +27,11 @@ pub struct Persistent {
     pub read_only: bool,
     /// Whether every use of the claim in the pod is read-only. They share one mount on the node.
     pub never_written: bool,
-    /// Whether the local-path provisioner created the volume.
+    /// Whether one of Rudder's provisioners created the volume.
     pub local_path: bool,
+    /// For such a volume, its directory, and the image in that if it has one.
+    pub directory: String,
+    pub image: Option<Image>,
     /// For a local-path volume, whether its directory is known or presumed to have been created.
     pub had_directory: bool,
     /// For a local-path volume, the generation that the store names.
@@ -85,7 +88,7 @@ pub fn resolve(
     });
     let read_only = |volume: &Volume| volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only);
     let mut uses = pod.spec.volumes.iter().filter(|other| name(pod, other).as_deref() == Some(claim.name()));
-    let local_path = state::is_local_path(persistent);
+    let local_path = state::kind(persistent).is_some();
     Ok(Persistent {
         name: persistent.name().to_owned(),
         spec: spec.clone(),
@@ -93,6 +96,8 @@ pub fn resolve(
         read_only: read_only(volume),
         never_written: read_only(volume) && uses.all(read_only),
         local_path,
+        directory: state::directory(persistent).to_owned(),
+        image: state::image(persistent),
         had_directory: match persistent.annotation(state::DIRECTORY) {
             Some(value) => value != state::PENDING,
             // An older provisioner keeps no record. It may still be creating volumes during an upgrade.

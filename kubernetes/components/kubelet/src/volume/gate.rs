@@ -106,9 +106,14 @@ pub async fn probe<F: Future>(uid: &str, check: impl Fn() -> F) -> F::Output {
     }
 }
 
-/// Holds back the starts of containers with this PersistentVolume, and waits for those that have begun.
+/// Holds back the starts of containers with this PersistentVolume.
+pub async fn bar(volume: &str) -> Guard {
+    place(vec![Mark::Held(volume.to_owned())], &[]).await
+}
+
+/// Like [`bar`], and waits for the starts that have begun.
 pub async fn hold(volume: &str) -> Guard {
-    let guard = place(vec![Mark::Held(volume.to_owned())], &[]).await;
+    let guard = bar(volume).await;
     until(false, &[Mark::Starting(volume.to_owned())]).await;
     guard
 }

@@ -169,7 +169,7 @@ impl Ledger {
         Self::new(Record { root_dir, thresholds, claims: saved.unwrap_or_default().claims })
     }
 
-    /// Enters a pod's local-path claim. The error says why the pod may not write to it. A pod that `has_started` is a
+    /// Enters a pod's local-path claim, unless that is an image, which cannot fill the disk. The error says why the pod may not write to it. A pod that `has_started` is a
     /// writer even then, so that it gets stopped.
     pub fn enter(
         &self,
@@ -180,7 +180,7 @@ impl Ledger {
     ) -> Result<(), String> {
         let local = volume.spec.local.as_ref().map(|source| &source.path);
         let path = local.or(volume.spec.host_path.as_ref().map(|source| &source.path));
-        let Some(path) = path.filter(|_| volume.local_path) else { return Ok(()) };
+        let Some(path) = path.filter(|_| volume.local_path && volume.image.is_none()) else { return Ok(()) };
         let mut record = self.record.lock();
         let entry = record.claims.entry(volume.name.clone()).or_default();
         entry.namespace = claim.namespace().to_owned();

@@ -10,16 +10,23 @@ use super::{
     Error, Mounted, Request,
     block::is_block_device,
     claim::Persistent,
-    directories, in_use, local_device, local_path, mounter,
+    directories, image_file, in_use, local_device, local_path, mounter,
     plugin::{VolumePlugin, propagates_to_host},
 };
 use crate::tree::at;
 
 impl VolumePlugin for LocalVolumeSource {
     fn set_up(&self, request: &Request) -> Result<Mounted, Error> {
-        let source = Path::new(self.path.as_str());
-        if request.persistent.is_some_and(Persistent::is_block) {
-            return local_device::map(request, source);
+        let is_image = request.persistent.is_some_and(|persistent| persistent.image.is_some());
+        let is_block = request.persistent.is_some_and(Persistent::is_block);
+        let opened = if is_block { image_file::device(request.name()) } else { image_file::data(request.name()) };
+        let source = if is_image { &opened } else { Path::new(self.path.as_str()) };
+        if is_block {
+            let mounted = local_device::map(request, source)?;
+            if is_image {
+                in_use::register(request, source, false)?;
+            }
+            return Ok(mounted);
         }
         let path = request.directory("local-volume")?;
         // The mount table is checked first, because any access to the path would wait for a disk that hangs.
@@ -30,15 +37,16 @@ impl VolumePlugin for LocalVolumeSource {
         if is_new || request.first_use {
             let set_group = match request.persistent.filter(|persistent| persistent.local_path) {
                 Some(persistent) => {
-                    let is_created = local_path::ensure_directory(request, persistent, source)?;
+                    let is_created = !is_image && local_path::ensure_directory(request, persistent, source)?;
                     !persistent.never_written && local_path::needs_group(request, source, is_created)?
                 }
                 None => true,
             };
             let on_device = is_block_device(source)?;
             let mut options = request.mount_options();
-            if on_device {
+            if on_device || is_image {
                 // `mount` applies the options of the file system.
+                options = options.iter().flat_map(|list| list.split(',')).collect();
                 options.retain(|option| mounter::flag_of(option).is_some());
             } else if !fs::metadata(source).map_err(at(source))?.is_dir() {
                 return Err(Error::LocalPathType(source.to_owned()));

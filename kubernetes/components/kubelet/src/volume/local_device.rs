@@ -11,6 +11,7 @@ use std::{
 };
 
 use api_types::{ApiObject, core::LocalVolumeSource};
+use block_device::{ext4, system_command};
 
 use super::{
     Error, Mounted, Request,
@@ -98,7 +99,7 @@ pub fn grow(source: &LocalVolumeSource, target: &Path) -> Result<(), Error> {
         return Err(at(target)(io::Error::other("not mounted")).into());
     }
     match fs_type(source) {
-        "ext3" | "ext4" => mounter::run(system_command("resize2fs").arg(device))?,
+        "ext3" | "ext4" => ext4::grow(&device)?,
         "xfs" => mounter::run(system_command("xfs_growfs").arg("-d").arg(target))?,
         "btrfs" => mounter::run(system_command("btrfs").args(["filesystem", "resize", "max"]).arg(target))?,
         other => return Err(Error::Unsupported(format!("expansions of file systems of type {other:?}"))),
@@ -124,13 +125,6 @@ fn is_blank(device: &Path) -> io::Result<bool> {
     }
     let output = system_command("blkid").arg("-p").arg(device).output().map_err(at(Path::new("blkid")))?;
     Ok(output.status.code() == Some(NOTHING_FOUND) && output.stdout.is_empty() && output.stderr.is_empty())
-}
-
-/// A program that may be in `sbin`, which not every `PATH` has.
-pub fn system_command(program: &str) -> Command {
-    let mut command = Command::new(program);
-    command.env("PATH", format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".into())));
-    command
 }
 
 /// Releases a pod's raw devices, and the mounts that upstream's kubelet made for this pod alone.

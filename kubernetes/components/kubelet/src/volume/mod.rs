@@ -8,6 +8,7 @@
 //! | `certificates` | the files of pod certificates and trust bundles in a projected volume |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
 //! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
+//! | `image_file` | the devices of the classes `disk` and `replicated` |
 //! | `ledger` | the requests and writers of those volumes' claims, and which of them are stopped |
 //! | `root` | the file system on which `local_volume` keeps their generations |
 //! | `workspace`, `gate` | stages a download; holds back starts and probes during a copy |
@@ -41,6 +42,7 @@ pub mod flex;
 pub mod gate;
 mod host_path;
 pub mod image;
+pub mod image_file;
 pub mod in_use;
 pub mod ledger;
 mod local;

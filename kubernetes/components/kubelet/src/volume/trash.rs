@@ -43,7 +43,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The least time from the first sight of an entry to its expiry, in which a wrong date can be corrected.
 const CLOCK_GRACE: Duration = Duration::from_secs(3600);
 /// A disk with less of its space or inodes free keeps no trash.
-const FREE_PERCENT_MIN: i64 = 5;
+pub const FREE_PERCENT_MIN: i64 = 5;
 
 /// The roots other than the default one. It is static because the volume plugins have no state.
 static ROOTS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());

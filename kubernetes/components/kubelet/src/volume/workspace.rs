@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 use tracing::debug;
 
-use super::{directories, in_use, local_path, root::Root, trash};
+use super::{directories, in_use, local_path, mounter, root::Root, trash};
 use crate::{Options, blocking, tree::remove_tree};
 
 const DATA: &str = "data";
@@ -115,7 +115,8 @@ fn sweep(root: &Path, node: &str) -> io::Result<()> {
         let path = root.join(WORKSPACE).join(name);
         let is_owned = OWNED.lock().contains(&path);
         if !is_owned {
-            result = result.and(remove_tree(&path));
+            // An image that was being written is still mounted.
+            result = result.and(mounter::unmount_below(&path).and_then(|()| remove_tree(&path)));
         }
     }
     result

@@ -23,7 +23,7 @@ async fn provision(api: &Api, kubelet: &Kubelet, name: &str, mut annotations: Ob
     annotations["pv.kubernetes.io/provisioned-by"] = "rudder.io/local-path".into();
     let path = format!("{ROOT}/{name}");
     let of_pod = claim(api, name, annotations, json!({"local": {"path": path}}));
-    (kubelet.volumes.volume(name, Path::new(&path)).await.unwrap(), vec![of_pod])
+    (kubelet.volumes.volume(name, Path::new(&path), None).await.unwrap(), vec![of_pod])
 }
 
 fn is_frozen(pod: &Pod) -> bool {
@@ -131,7 +131,7 @@ pub async fn a_held_volume_is_mounted_after_its_restore(api: &Api, kubelet: &Kub
     let pod = Pod::new(api, "held", "cat /pvc-held/file", of_pod).create();
     pod.is_held_up_by("the volume is on hold: it is being moved").await;
 
-    let scratch = volume.scratch(0o777).await.unwrap();
+    let scratch = volume.empty().await.unwrap();
     fs::write(scratch.path().join("file"), "restored").unwrap();
     let unused = volume.unused().await.unwrap();
     let first = Located { generation: Generation::first("pvc-held", volume.node()), node: volume.node().to_owned() };

@@ -225,6 +225,7 @@ impl Encoder {
             Field::ArpSource => payload(NETWORK, 14),
             Field::Input => meta(6),
             Field::Output => meta(7),
+            Field::SocketUser => meta(10),
             Field::Protocol => meta(16),
             Field::PacketType => meta(19),
             Field::ConnectionState => connection(0),

@@ -37,6 +37,8 @@ pub enum Field {
     Output,
     /// Unicast, broadcast or multicast.
     PacketType,
+    /// The user who owns the packet's socket. A rule with it never matches a socket of the kernel.
+    SocketUser,
     /// The type of the route to the source, such as `RTN_LOCAL`.
     SourceType,
     DestinationType,
@@ -63,7 +65,7 @@ impl Field {
             Port | OriginalPort | EtherType => 2,
             VxlanId => 3,
             ConnectionState | ConnectionStatus | ConnectionMark | Random(_) | Constant(_) | SourceType
-            | DestinationType | ReversePath | ArpSource => 4,
+            | DestinationType | SocketUser | ReversePath | ArpSource => 4,
             SourceMac => 6,
             NeighborTarget | Input | Output => 16,
         }

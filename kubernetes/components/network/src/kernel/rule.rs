@@ -182,6 +182,11 @@ impl Rule {
         self.equals_native(field, libc::RTN_LOCAL.into())
     }
 
+    /// The packet comes from a socket that root has opened.
+    pub(crate) fn by_root(self) -> Self {
+        self.equals_native(Field::SocketUser, 0)
+    }
+
     /// The route to the source does not lead through the input interface.
     pub(crate) fn without_reverse_path(self) -> Self {
         self.equals_native(Field::ReversePath, 0)

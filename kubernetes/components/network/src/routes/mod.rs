@@ -15,14 +15,14 @@ use ipnet::IpNet;
 use schema::ObjectExt;
 use serde_json::{Map, Value, json};
 
-pub use self::{
-    plan::Plan,
-    tunnel::PORT as VXLAN_PORT,
-    wireguard::{PORT as WIREGUARD_PORT, PUBLIC_KEY as WIREGUARD_KEY, WireGuardKey, check_wireguard},
-};
 use self::{
     plan::{DIRECT_NETWORKS, OTHER_ADDRESSES, first_of_family, plan},
     table::Hop,
+};
+pub use self::{
+    plan::{Plan, ranges as pod_ranges},
+    tunnel::PORT as VXLAN_PORT,
+    wireguard::{PORT as WIREGUARD_PORT, PUBLIC_KEY as WIREGUARD_KEY, WireGuardKey, check_wireguard},
 };
 use crate::{
     Error,

@@ -176,7 +176,7 @@ pub fn first_of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
     addresses.iter().copied().find(|address| Family::of(*address) == family)
 }
 
-fn ranges(node: &Node) -> Vec<IpNet> {
+pub fn ranges(node: &Node) -> Vec<IpNet> {
     let primary = node.spec.pod_cidrs.is_empty().then_some(&node.spec.pod_cidr);
     node.spec.pod_cidrs.iter().chain(primary).filter_map(|range| range.net()).map(|range| range.trunc()).collect()
 }

@@ -12,6 +12,7 @@ use api_types::{
     core::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
+use local_volume::image::Kind;
 use schema::{LabelSelector, Quantity};
 
 use super::{
@@ -214,7 +215,9 @@ impl Storage {
 
     /// Returns `None` if the class's driver does not report its capacity.
     pub(crate) fn capacities(&self, class: &StorageClass) -> Option<Capacities<'_>> {
-        let is_reported = self.csi_drivers.get(&class.provisioner)?.spec.storage_capacity?;
+        // Rudder's own provisioners are no CSI drivers.
+        let is_image = Kind::of_provisioner(&class.provisioner).is_some_and(Kind::is_image);
+        let is_reported = is_image || self.csi_drivers.get(&class.provisioner)?.spec.storage_capacity?;
         is_reported.then(|| Capacities(self.capacities.get(class.name())))
     }
 }

@@ -5,8 +5,9 @@ use schema::{Object, ObjectExt as _};
 pub const PREFIX: &str = "/registry/persistentvolumes/";
 pub const REMOVERS: &str = "/registry/pods/kube-system/remove-";
 
+/// Whether one of Rudder's provisioners has made the volume.
 pub fn is_local_path(volume: &Object) -> bool {
-    volume.annotation("pv.kubernetes.io/provisioned-by") == Some(local_volume::state::PROVISIONER)
+    volume.annotation(local_volume::state::PROVISIONED_BY).and_then(local_volume::image::Kind::of_provisioner).is_some()
 }
 
 pub fn has_delete_policy(volume: &Object) -> bool {

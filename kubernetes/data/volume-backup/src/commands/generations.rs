@@ -135,7 +135,8 @@ impl Inventory {
             let may_be_used =
                 |held: &Held| held.spot() == Some(Spot::Path) && facts.held_on(&volume.home.node).is_none();
             let rivals = resolution.rivals.iter().map(|held| (held, true));
-            let others = resolution.others.iter().map(|held| (held, is_unsettled || may_be_used(held)));
+            let others = resolution.others.iter().filter(|held| !volume.replicas.has(held));
+            let others = others.map(|held| (held, is_unsettled || may_be_used(held)));
             unused.extend(rivals.chain(others).filter(|(held, _)| held.data.is_some()).map(|(held, is_needed)| {
                 Unused {
                     held: held.clone(),

@@ -53,8 +53,11 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         options.namespace.as_ref().is_none_or(|wanted| Some(wanted) == namespace)
             && options.node.as_ref().is_none_or(|wanted| wanted == node)
     };
-    let volumes =
-        inventory.cluster.volumes.values().filter(|volume| is_wanted(Some(&volume.namespace), &volume.home.node));
+    let volumes = inventory
+        .cluster
+        .volumes
+        .values()
+        .filter(|volume| nodes(volume).iter().any(|node| is_wanted(Some(&volume.namespace), node)));
     let mut rows: Vec<_> = volumes.map(|volume| row(volume, &inventory, interval, now)).collect();
     rows.sort();
     table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST COPY", "SIZE", "CONSISTENCY", "STATE"], &rows);
@@ -94,6 +97,12 @@ async fn read_interval(client: &Client) -> anyhow::Result<Option<Duration>> {
     Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
 }
 
+/// The home comes first.
+fn nodes(volume: &Volume) -> Vec<String> {
+    let other = volume.replicas.beside(&volume.home.node).map(|other| other.node().to_owned());
+    [volume.home.node.clone()].into_iter().chain(other).collect()
+}
+
 fn row(volume: &Volume, inventory: &Inventory, interval: Option<Duration>, now: i64) -> [String; 8] {
     let facts = Facts::of(volume, &inventory.reports);
     let mut volume = volume.clone();
@@ -118,7 +127,7 @@ fn row(volume: &Volume, inventory: &Inventory, interval: Option<Duration>, now: 
         volume.namespace.clone(),
         volume.claim.clone(),
         volume.name.clone(),
-        volume.home.node.clone(),
+        nodes(&volume).join(","),
         last.map_or("none".into(), |last| format!("{} ago", human_duration(now.saturating_sub(last.time)))),
         last.map_or("-".into(), |last| size(last.bytes)),
         last.map_or("-", |last| last.consistency.as_str()).into(),

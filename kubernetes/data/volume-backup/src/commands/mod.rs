@@ -23,6 +23,7 @@ use terminal::progress::Step;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::list::size;
 use crate::{
     placement::Cluster,
     sets,
@@ -136,7 +137,7 @@ async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow:
         );
         if let Some(last) = volume.backups.last.filter(|_| is_answered) {
             let id = short_id(&last.snapshot);
-            let size = list::size(last.bytes);
+            let size = size(last.bytes);
             println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());
             if let Some(doubt) = &last.doubt {
                 println!("WARNING: the copy may be inconsistent: {doubt}");

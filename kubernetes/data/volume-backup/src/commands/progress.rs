@@ -99,7 +99,8 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
         let nodes = BTreeSet::from([before.home.node, volume.home.node.clone()]).into_iter();
         let nodes = nodes.filter(|node| volume.generations.leftovers.iter().all(|leftover| leftover.node != *node));
         let reports = Question::new([&volume], ["former"]).ask_all(client, nodes.collect()).await;
-        for held in Facts::of(&volume, &reports).resolve(&volume).others {
+        let others = Facts::of(&volume, &reports).resolve(&volume).others;
+        for held in others.into_iter().filter(|held| !volume.replicas.has(held)) {
             let claim = Some((volume.namespace.clone(), volume.claim.clone()));
             println!("Kept: {}", Unused { held, volume: volume.name.clone(), claim, is_needed: false });
         }

@@ -91,6 +91,11 @@ async fn check(
     all: &BTreeMap<String, Volume>,
 ) -> anyhow::Result<Place> {
     ensure_idle(volume)?;
+    ensure!(
+        volume.replicas.on(to).is_none(),
+        "node {to} has its second copy: `kubectl drain {}` moves its pods there",
+        volume.home.node
+    );
     ensure!(volume.has_directory, "no pod has used it yet, so it has no data: delete the claim and create it again");
     volume.hold().map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)))?;
     let place =

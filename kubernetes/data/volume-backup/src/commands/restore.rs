@@ -10,7 +10,10 @@ use local_volume::{
     state::{Source, Transfer, Volume},
 };
 use offline::backup::catalog::Goal;
-use schema::time::{self, human_duration};
+use schema::{
+    Quantity,
+    time::{self, human_duration},
+};
 use target::{moment, source::SourceOptions};
 use terminal::{confirm, table};
 use tokio_util::sync::CancellationToken;
@@ -55,6 +58,14 @@ pub struct Options {
     /// Creates a claim of this name with the data, and leaves the present claim and its pods alone.
     #[arg(long, value_name = "CLAIM", conflicts_with = "together")]
     into: Option<String>,
+
+    /// With --into: the storage class of the new claim, such as `disk` or `replicated`.
+    #[arg(long, value_name = "NAME", requires = "into")]
+    class: Option<String>,
+
+    /// With --into: the size of the new claim, such as 20Gi.
+    #[arg(long, value_name = "QUANTITY", requires = "into")]
+    size: Option<Quantity>,
 
     /// Restores on this node, as when the claim's own is lost.
     #[arg(long, value_name = "NAME")]
@@ -223,10 +234,14 @@ async fn restore_into(
     options: &Options,
 ) -> anyhow::Result<()> {
     let node = options.node.as_deref().unwrap_or(&original.home.node);
-    let to = placement::place(cluster.working_node(node).context("--node names another node")?);
+    let to = cluster.working_node(node).context("--node names another node")?;
     super::ask(client, original, node).await?;
+    let model = new_claim::model(client, original, to, options.class.as_deref(), options.size).await?;
+    new_claim::check_room(client, cluster, &model, name, node).await?;
     let backup = copy.backup_of(&original.name);
-    let volume = new_claim::begin(client, original, name, to, backup, options.allow_incomplete).await?;
+    let volume =
+        new_claim::begin(client, original, &model, name, placement::place(to), backup, options.allow_incomplete)
+            .await?;
     let finished = progress::finish(client, vec![volume], "restored").await;
     if finished.is_err() {
         eprintln!("Repeat the command, or remove the new claim: `kubectl delete pvc -n {} {name}`", original.namespace);

@@ -4,9 +4,11 @@
 //! | module | job |
 //! |---|---|
 //! | [`tasks`] | polls and reports |
+//! | [`replicas`] | decides about the copies of replicated volumes |
 //! | [`files`] | lists, reads and adds a repository's files |
 
 mod files;
+mod replicas;
 mod tasks;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -21,7 +23,7 @@ use node_agent::volumes::protocol::Route;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::{OnceCell, Semaphore, watch},
     time::timeout,
 };
 
@@ -38,6 +40,7 @@ pub struct Endpoint {
     nodes: Mutex<HashMap<String, Arc<Node>>>,
     preparations: tasks::Preparations,
     memory: files::Memory,
+    replication_key: OnceCell<Vec<u8>>,
 }
 
 /// A node that has made a request since the start.
@@ -68,8 +71,8 @@ impl Refusal {
 
 impl Endpoint {
     pub fn new(server: Arc<Server>) -> Arc<Self> {
-        let (nodes, preparations, memory) = Default::default();
-        Arc::new(Self { server, nodes, preparations, memory })
+        let (nodes, preparations, memory, replication_key) = Default::default();
+        Arc::new(Self { server, nodes, preparations, memory, replication_key })
     }
 
     pub fn service(self: Arc<Self>) -> Service {
@@ -100,6 +103,10 @@ impl Endpoint {
                 self.report(&node.name, &from_json(body).await?).await?;
                 Ok(Bytes::new())
             }
+            (Some(Route::Replicas), &Method::POST) => {
+                to_json(&self.poll_replicas(&node, &from_json(body).await?).await)
+            }
+            (Some(Route::Replica), &Method::POST) => to_json(&self.decide(&node.name, &from_json(body).await?).await?),
             (Some(Route::Files { volume, repository, kind, id }), &Method::GET | &Method::PUT) => {
                 let call = files::Call::parse(&head, &kind, id.as_deref())?;
                 self.files(&node, &volume, &repository, call, body).await

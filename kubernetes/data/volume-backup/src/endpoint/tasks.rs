@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Endpoint, Node};
+use super::{Endpoint, Node, replicas::replica_nodes};
 use crate::{expiry, markers, repositories::Wanted, sets};
 use local_volume::{
     generation::Located,
@@ -81,7 +81,8 @@ impl Endpoint {
                 prepared.remove(name);
             }
             drop(prepared);
-            change.states().flat_map(busy_nodes).for_each(|node| self.wake(&node));
+            let nodes = change.states().flat_map(|object| [busy_nodes(object), replica_nodes(object)].concat());
+            nodes.for_each(|node| self.wake(&node));
         }
     }
 
@@ -144,6 +145,7 @@ impl Endpoint {
                 pointer: Some(volume.pointer()),
                 volume: volume.name,
                 directory: volume.directory.into(),
+                image: volume.image,
                 namespace: volume.namespace,
                 claim: volume.claim,
                 repository,

@@ -3,9 +3,11 @@
 //! | file | job |
 //! |---|---|
 //! | `reconcile` | brings the state in line with what the disks hold |
+//! | `replicas` | the failover of a replicated volume, and the place of its second copy |
 //! | `transfer` | the next step of a move, a restore or a choice |
 
 mod reconcile;
+pub(crate) mod replicas;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
@@ -92,9 +94,15 @@ pub fn plan(
         Some(transfer) => Step { volume, transfer, cluster, facts, waited }.take(&mut plan),
         None => Reconcile { volume, cluster, facts, waited, new_id }.apply(&mut plan),
     }
-    if volume.generations.check.is_some() {
+    if volume.is_replicated() {
+        replicas::apply(volume, cluster, clock.now, &mut plan);
+    }
+    if volume.generations.check.is_some() && (!volume.is_replicated() || volume.replicas.is_confirmed()) {
         // A rollback brings back the pods of a former node, which could never start.
-        let is_stranded = |pod: &&Arc<Pod>| !["", &plan.next.home.node].contains(&pod.spec.node_name.as_str());
+        let is_stranded = |pod: &&Arc<Pod>| {
+            let node = pod.spec.node_name.as_str();
+            !["", &plan.next.home.node].contains(&node) && !plan.next.replicas.is_current_on(node)
+        };
         plan.delete.extend(cluster.users(volume).into_iter().filter(is_stranded).cloned());
     }
     let is_idle = volume.transfer.is_none() && plan.next.transfer.is_none();

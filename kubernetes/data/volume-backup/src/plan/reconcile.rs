@@ -10,7 +10,7 @@ use local_volume::{
     layout::Spot,
     printable,
     resolve::Resolution,
-    state::{Check, Grace, Leftover, Place, Source, Transfer, Volume},
+    state::{Answer, Check, Grace, Leftover, Place, Source, Transfer, Volume},
 };
 
 use super::Plan;
@@ -53,16 +53,32 @@ impl Reconcile<'_> {
             return self.follow(resolution.current, &mut plan.next);
         }
         if let Some(check) = &mut generations.check {
-            let nodes = resolution.rivals.iter().map(|rival| &rival.node).chain([&volume.home.node]);
+            let copies = volume.replicas.copies.iter().map(|copy| &copy.member.node);
+            let nodes = resolution.rivals.iter().map(|rival| &rival.node).chain([&volume.home.node]).chain(copies);
             check.nodes.extend(nodes.filter(|node| self.cluster.nodes.contains_key(*node)).cloned());
             if !self.has_heard_all() {
                 return;
             }
         }
+        if volume.is_replicated() && !volume.replicas.is_confirmed() && !volume.replicas.copies.is_empty() {
+            return self.confirm_replicas(&mut plan.next);
+        }
         match resolution.usable() {
             Some(held) => self.settle(held, &resolution, &mut plan.next),
             None => self.wait_or_recover(&resolution, &mut plan.next),
         }
+    }
+
+    fn confirm_replicas(&self, next: &mut Volume) {
+        let check =
+            next.generations.check.get_or_insert_with(|| Check { id: self.new_id.to_string(), ..Check::default() });
+        let check = check.clone();
+        let answer = |node: &str| match self.facts.held_on(node) {
+            Some(held) => Answer::Holds(held),
+            None if self.is_lost(node, &check) => Answer::Lost,
+            None => Answer::Silent,
+        };
+        next.generations.problem = next.confirm_replicas(answer).err().flatten();
     }
 
     fn has_heard_all(&self) -> bool {
@@ -81,10 +97,13 @@ impl Reconcile<'_> {
     }
 
     fn follow(&self, to: Located, next: &mut Volume) {
-        if to.node == self.volume.home.node {
+        if to.node == self.volume.home.node && !next.is_replicated() {
             return next.point_to(to.generation, self.volume.home.clone());
         }
         next.point_to(to.generation, self.place_of(&to.node));
+        if next.is_replicated() {
+            next.forget_replicas();
+        }
         let check =
             next.generations.check.get_or_insert_with(|| Check { id: self.new_id.to_string(), ..Check::default() });
         check.nodes.extend(self.cluster.nodes.get(&to.node).map(|node| node.name().to_owned()));
@@ -99,7 +118,10 @@ impl Reconcile<'_> {
         let is_checked = volume.generations.check.is_some();
         // The seal of an abandoned transfer cannot be taken back, and a copy must not share its id with the original.
         let needs_id = held.seal.is_some() || held.data.as_ref().is_some_and(|data| data.is_copy);
-        if let Some(directory) = held.directory().filter(|_| is_trashed || is_checked || needs_id) {
+        // Another directory in the place of a replica may be older than the other replica, which then takes over.
+        let has_better = volume.replicas.beside(&volume.home.node).is_some_and(|other| other.is_current)
+            && !held.directory().is_some_and(|directory| volume.is_current_copy(directory.stamp));
+        if let Some(directory) = held.directory().filter(|_| (is_trashed || is_checked || needs_id) && !has_better) {
             self.begin(Source::Existing(directory), self.place_of(&volume.home.node), resolution, next);
             // A trial on one of the original's machines must not take that one's directory away.
             if let Some(transfer) = &mut next.transfer {
@@ -116,6 +138,7 @@ impl Reconcile<'_> {
             let is_movable =
                 other.data.as_ref().is_some_and(|data| data.spot == Spot::Path && !data.stat.is_mount_point);
             resolution.current.generation.supersedes(other.generation.id)
+                && !volume.replicas.has(other)
                 && (other.seal.is_none() || (is_movable && other.node != volume.home.node))
         };
         let leftovers = &mut next.generations.leftovers;

@@ -1,10 +1,10 @@
 //! Which claims have no node, or no recent or no consistent copy, from the server's metrics, and which have no
-//! usable data.
+//! usable data or lack a replica.
 
 use std::time::Duration;
 
 use api_client::{Client, Selection};
-use api_types::core::PersistentVolume;
+use api_types::core::{Node, NodeConditionType, PersistentVolume};
 use local_volume::state::Volume;
 use time::OffsetDateTime;
 use tokio::time::timeout;
@@ -84,14 +84,16 @@ pub(super) fn without_node(metrics: &str, exists: impl Fn(&str) -> bool) -> Opti
     })
 }
 
-/// The claims with which no pod can start. Another part of the report says if the API server does not answer.
+/// The claims with which no pod can start, and the degraded ones. Another part of the report says if the API server does not answer.
 pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
     let Ok(Ok(stored)) = timeout(limit, client.api::<PersistentVolume>().list(&Selection::all())).await else {
         return Vec::new();
     };
     let volumes = stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound);
+    let volumes = Vec::from_iter(volumes);
     let waiting: Vec<(String, String)> = volumes
-        .filter_map(|one| Some((format!("{}/{}", one.namespace, one.claim), one.generations.problem?)))
+        .iter()
+        .filter_map(|one| Some((format!("{}/{}", one.namespace, one.claim), one.generations.problem.clone()?)))
         .collect();
     let mut findings: Vec<Finding> = waiting
         .iter()
@@ -102,7 +104,26 @@ pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
         let message = format!("no pod can start with {} more claims", waiting.len() - NAMES_MAX);
         findings.push(Finding::warning(message, "`rudder volume list` shows them"));
     }
+    findings.extend(degraded(client, limit, &volumes).await);
     findings
+}
+
+async fn degraded(client: &Client, limit: Duration, volumes: &[Volume]) -> Vec<Finding> {
+    if !volumes.iter().any(Volume::is_replicated) {
+        return Vec::new();
+    }
+    let Ok(Ok(nodes)) = timeout(limit, client.api::<Node>().list(&Selection::all())).await else { return Vec::new() };
+    let is_ready = |name: &str| {
+        nodes.iter().any(|node| node.metadata.name == name && node.status.conditions.is_true(NodeConditionType::Ready))
+    };
+    let all = Vec::from_iter(volumes.iter().filter_map(|volume| Some((volume, volume.degradation(is_ready)?))));
+    let finding = |(volume, cause): &(&Volume, String)| {
+        Finding::warning(format!("the claim {}/{} is degraded", volume.namespace, volume.claim), cause.clone())
+    };
+    let more = all.len().checked_sub(NAMES_MAX).filter(|more| *more > 0);
+    let more = more
+        .map(|more| Finding::warning(format!("{more} more claims are degraded"), "`rudder volume list` shows them"));
+    all.iter().take(NAMES_MAX).map(finding).chain(more).collect()
 }
 
 fn names(claims: &[String]) -> String {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::Response;
+use local_volume::state::LAST_COPY;
 use schema::{LabelSelector, Object, ObjectExt, time};
 use serde_json::{Value, json};
 
@@ -60,6 +61,7 @@ async fn evict(call: &WriteContext<'_>, delete_options: &DeleteOptions) -> Resul
     let mut options = delete_options.clone();
     let is_counted = pod.text("/status/phase") == "Running" && !pod.is_deleted();
     if is_counted {
+        keep_last_copies(&view, &pod).await?;
         let mut budgets: Vec<Arc<Object>> = Vec::new();
         let mut keep = |budget: Arc<Object>| {
             if budgets.len() < 2 && matches(&budget, &pod) {
@@ -82,6 +84,32 @@ async fn evict(call: &WriteContext<'_>, delete_options: &DeleteOptions) -> Resul
         }
     }
     mark_and_delete(call, options).await
+}
+
+/// Makes a drain wait while the pod's node has the only current copy of one of its replicated volumes.
+async fn keep_last_copies(view: &LoopbackClient, pod: &Object) -> Result<(), Status> {
+    let find = async |resource: &str, namespace: &str, name: &str| match view.get("", resource, namespace, name).await {
+        Err(status) if status.is_not_found() => Ok(Arc::default()),
+        found => found,
+    };
+    let node = pod.text("/spec/nodeName");
+    let names = pod.items("/spec/volumes").iter().map(|volume| volume.text("/persistentVolumeClaim/claimName"));
+    let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
+    if names.is_empty() || node.is_empty() || !find("nodes", "", node).await?.flag("/spec/unschedulable") {
+        return Ok(());
+    }
+    for name in names {
+        let claim = find("persistentvolumeclaims", pod.namespace(), name).await?;
+        let volume = claim.text("/spec/volumeName");
+        if !volume.is_empty() && find("persistentvolumes", "", volume).await?.annotation(LAST_COPY) == Some(node) {
+            let why = format!(
+                "Cannot evict pod while node {node} has the only current copy of the claim {name}. \
+                 `rudder volume list` shows how far the other one is."
+            );
+            return Err(Status::new(429, "TooManyRequests", &why));
+        }
+    }
+    Ok(())
 }
 
 fn matches(budget: &Object, pod: &Object) -> bool {

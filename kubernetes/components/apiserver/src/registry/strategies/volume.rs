@@ -1,5 +1,9 @@
 //! The PersistentVolume and PersistentVolumeClaim strategies.
 
+use local_volume::{
+    image::Kind,
+    state::{GENERATIONS, PROVISIONED_BY, REPLICAS, TRANSFER},
+};
 use schema::{Object, ObjectExt, time};
 use serde_json::json;
 
@@ -24,15 +28,14 @@ pub fn status(old: &Object, new: &mut Object) {
     }
 }
 
-/// Drops the error for a changed `nodeAffinity` of a local-path volume that Rudder moves, restores or finds on another
+/// Drops the error for a changed `nodeAffinity` of a volume that Rudder moves, restores, replicates or finds on another
 /// node. The affinity keeps pods off the volume meanwhile, and so must change in the same write as that state.
 pub fn allow_transfer(new: &Object, old: Option<&Object>, faults: &mut Vec<schema::Cause>) {
-    let is_local_path =
-        |old: &&Object| old.annotation("pv.kubernetes.io/provisioned-by") == Some("rudder.io/local-path");
-    let has_transfer = |volume: &Object| volume.annotation("rudder.io/transfer").is_some();
+    let is_own = |old: &&Object| old.annotation(PROVISIONED_BY).and_then(Kind::of_provisioner).is_some();
+    let has_transfer = |volume: &Object| volume.annotation(TRANSFER).is_some();
     let is_repointed =
-        |old: &Object| old.annotation("rudder.io/generations") != new.annotation("rudder.io/generations");
-    if old.filter(is_local_path).is_some_and(|old| has_transfer(old) || has_transfer(new) || is_repointed(old)) {
+        |old: &Object| [GENERATIONS, REPLICAS].iter().any(|name| old.annotation(name) != new.annotation(name));
+    if old.filter(is_own).is_some_and(|old| has_transfer(old) || has_transfer(new) || is_repointed(old)) {
         faults.retain(|fault| fault.field != "nodeAffinity");
     }
 }

@@ -4,6 +4,7 @@
 mod certificates;
 mod csi;
 mod flex;
+mod image_file;
 mod issuance;
 mod local;
 mod metrics;
@@ -268,7 +269,9 @@ impl PodVolumes {
         let task = self.csi.get(persistent.map_or(volume.name.as_str(), |persistent| &persistent.name));
         let meter = match persistent {
             _ if is_csi => task.map(|task| (Meter::Driver, task.measurement.clone())),
-            Some(persistent) if persistent.local_path => Some((Meter::Directory(mounted.path.clone()), Arc::default())),
+            Some(persistent) if persistent.local_path && persistent.image.is_none() => {
+                Some((Meter::Directory(mounted.path.clone()), Arc::default()))
+            }
             Some(persistent) if persistent.spec.host_path.is_none() && !persistent.is_block() => {
                 Some((Meter::FileSystem(mounted.path.clone()), Arc::default()))
             }
@@ -280,9 +283,9 @@ impl PodVolumes {
             let metered = MeteredVolume { pod: pod.metadata.uid.clone(), name, claim, meter, measurement };
             self.metered.entry(volume.name.clone()).or_insert_with(|| host.metered_volumes.add(metered));
         }
-        // The controller expands a local-path volume.
+        // The controller expands a directory.
         if let Some(persistent) = persistent.filter(|persistent| persistent.spec.local.is_some())
-            && !persistent.local_path
+            && (!persistent.local_path || persistent.image.is_some())
             && !self.local.contains_key(&persistent.name)
             && let Some(name) = claim::name(pod, volume)
         {
@@ -326,10 +329,12 @@ impl PodVolumes {
         if let Some(error) = csi.chain(flex).next() {
             volume::tear_down_without_csi(&host.options, uid).await.map_err(volume::Error::from)?;
             host.disks.released.notify_one();
+            volume::image_file::announce_change();
             return Err(error);
         }
         volume::tear_down(&host.options, &host.runtime, uid).await?;
         host.disks.released.notify_one();
+        volume::image_file::announce_change();
         *self = Self::default();
         Ok(())
     }
@@ -344,7 +349,7 @@ impl PodVolumes {
         wanted(pod).any(|volume| !self.mounted.contains_key(volume.name.as_str()))
     }
 
-    /// The names of the pod's PersistentVolumes that the local-path provisioner made.
+    /// The names of the pod's PersistentVolumes that Rudder's provisioners made.
     pub fn local_path_volumes(&self) -> Vec<String> {
         self.claims.values().filter(|volume| volume.local_path).map(|volume| volume.name.clone()).collect()
     }
@@ -424,6 +429,11 @@ impl PodVolumes {
                 // The plugin decides what a path that cannot be accessed means.
                 let _ = manager::reach_from_top(&path).await;
             }
+            let image = persistent.as_ref().and_then(|persistent| Some((persistent, persistent.image.as_ref()?)));
+            let lease = match image {
+                Some((persistent, image)) => Some(image_file::open(&host, &uid, persistent, image).await?),
+                None => None,
+            };
             let certificates = certificates.await;
             let sources = match shared {
                 Some(shared) => shared,
@@ -433,9 +443,9 @@ impl PodVolumes {
                 Some(payloads) => Some(payloads.lock_owned().await),
                 None => None,
             };
-            // The call keeps the turn, since it continues when the operation is cancelled.
+            // The call keeps the turn and the lease, since it continues when the operation is cancelled.
             let mount = move || {
-                let _turn = &turn;
+                let _kept = (&turn, &lease);
                 let content = &files::Content {
                     sources: &sources,
                     tokens: &tokens,

@@ -10,10 +10,12 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
+use block_device::system_command;
+
 use super::Error;
 use crate::{
     tree::at,
-    volume::{directories::names, local_device::system_command, mounter},
+    volume::{directories::names, mounter},
 };
 
 /// How long the kernel, udev or multipathd may take to create a device.

@@ -6,8 +6,10 @@ use std::{io, net::SocketAddr, process::Stdio};
 
 use api_types::core::Secret;
 
+use block_device::system_command;
+
 use super::{Error, source::Chap};
-use crate::volume::{in_use, local_device::system_command};
+use crate::volume::in_use;
 
 /// iscsiadm's exit codes.
 const SESSION_NOT_FOUND: i32 = 2;

@@ -12,6 +12,7 @@ use api_types::{
     storage::VolumeBindingMode,
 };
 use delayed_claim::DelayedClaim;
+use local_volume::{image::Kind, state};
 pub(super) use scoring::score;
 
 use super::{ClusterEvent, Cycle, Filter};
@@ -43,6 +44,7 @@ enum ClaimError {
 #[derive(Clone, Copy, Debug)]
 enum Conflict {
     NodeAffinity,
+    InUseElsewhere,
     NoVolumeToBind,
     NotEnoughSpace,
 }
@@ -51,6 +53,7 @@ impl Conflict {
     fn reason(self) -> &'static str {
         match self {
             Self::NodeAffinity => "node(s) didn't match PersistentVolume's node affinity",
+            Self::InUseElsewhere => "node(s) did not have the pods that use a replicated volume",
             Self::NoVolumeToBind => "node(s) didn't find available persistent volumes to bind",
             Self::NotEnoughSpace => "node(s) did not have enough free storage",
         }
@@ -61,6 +64,8 @@ struct PodVolumeClaims<'a> {
     cache: &'a Cache,
     /// The volumes of the bound claims. VolumeZone rejects a pod if one does not exist.
     bound: Vec<&'a VolumeInfo>,
+    /// The bound claims of replicated volumes that other pods have. Only one node at a time can use such a volume.
+    shared: Vec<&'a ObjectKey>,
     /// The claims with `WaitForFirstConsumer` that have no volume yet, smallest first.
     delayed: Vec<DelayedClaim<'a>>,
 }
@@ -103,10 +108,11 @@ pub(super) fn queueing_hint(event: &ClusterEvent<'_>, pod: &PodInfo, _: &Cache) 
 
 impl Filter for PodVolumeClaims<'_> {
     fn filter(&self, node: NodeIndex, _: PodDelta<'_>) -> Option<Rejection> {
+        let of_shared = (!self.has_users(node)).then_some(Conflict::InUseElsewhere);
         let node = self.cache.nodes()[node].object.as_ref()?;
         let of_bound =
             self.bound.iter().any(|volume| !volume.is_accessible_from(node)).then_some(Conflict::NodeAffinity);
-        let conflicts = of_bound.into_iter().chain(self.match_volumes(node).err());
+        let conflicts = of_bound.or(of_shared).into_iter().chain(self.match_volumes(node).err());
         let reasons: Vec<_> = conflicts.map(|conflict| conflict.reason().into()).collect();
         (!reasons.is_empty()).then_some(Rejection { plugin: Plugin::VolumeBinding, is_unresolvable: true, reasons })
     }
@@ -123,6 +129,9 @@ impl Filter for PodVolumeClaims<'_> {
                 nodes.retain(|node| object(node).is_some_and(|node| volume.is_accessible_from(node)));
             }
         }
+        if !self.shared.is_empty() {
+            nodes.retain(|node| self.has_users(*node));
+        }
         if !self.delayed.iter().all(DelayedClaim::fits_everywhere) {
             nodes.retain(|node| object(node).is_some_and(|node| self.match_volumes(node).is_ok()));
         }
@@ -130,13 +139,21 @@ impl Filter for PodVolumeClaims<'_> {
 }
 
 impl<'a> PodVolumeClaims<'a> {
-    fn new(pod: &PodInfo, cache: &'a Cache) -> Result<Self, ClaimError> {
-        let mut claims = Self { cache, bound: Vec::new(), delayed: Vec::new() };
+    fn has_users(&self, node: NodeIndex) -> bool {
+        let claims = || self.cache.nodes()[node].pods.iter().flat_map(|pod| pod.claims.iter());
+        self.shared.iter().all(|key| claims().any(|claim| claim.key == **key))
+    }
+
+    fn new(pod: &'a PodInfo, cache: &'a Cache) -> Result<Self, ClaimError> {
+        let mut claims = Self { cache, bound: Vec::new(), shared: Vec::new(), delayed: Vec::new() };
         let mut has_unbound_immediate = false;
-        for claim in &pod.claims {
-            let claim = usable_claim(pod, claim, cache)?;
+        for own in &pod.claims {
+            let claim = usable_claim(pod, own, cache)?;
             if is_bound(claim) {
-                claims.bound.extend(cache.storage.volumes.get(&claim.spec.volume_name));
+                let volume = cache.storage.volumes.get(&claim.spec.volume_name);
+                let is_replicated = volume.is_some_and(|volume| state::kind(&volume.object) == Some(Kind::Replicated));
+                claims.shared.extend((is_replicated && cache.claim_users(&own.key) > 0).then_some(&own.key));
+                claims.bound.extend(volume);
             } else if let Some(class) = cache.storage.class_of(claim)
                 && class.volume_binding_mode == Some(VolumeBindingMode::WaitForFirstConsumer)
                 && claim.spec.volume_name.is_empty()

@@ -1,0 +1,124 @@
+//! What a node does next with the device of its copy. It does no I/O.
+
+use super::{Device, DiskState, Link, Replica, Replicas, Request, Status};
+
+/// Who wants the volume on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Demand {
+    None,
+    Backup,
+    Pods,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Rest,
+    /// The volume is wanted, and this keeps the node from writing to it.
+    Wait(String),
+    /// The node acts on a granted [`Request::GoAlone`] or [`Request::Outdate`] before it looks at its device again.
+    Ask(Request),
+    Promote,
+    Demote,
+    /// The other node has taken over: kill the writers, and then fail their I/O.
+    Abandon,
+    Compare,
+}
+
+/// The device must have been read after the replicas, and may be connected only to the other of their copies.
+pub struct Situation<'a> {
+    pub node: &'a str,
+    pub home: &'a str,
+    pub replicas: &'a Replicas,
+    pub device: &'a Device,
+    pub demand: Demand,
+    pub is_comparison_due: bool,
+}
+
+impl Situation<'_> {
+    /// Whether the device must stay without a disk and a peer until its users are gone.
+    pub fn is_abandoned(&self) -> bool {
+        let device = self.device;
+        let is_stuck = device.is_suspended || (device.disk == DiskState::Diskless && !device.link.is_connected());
+        device.is_primary && is_stuck && self.node != self.home && self.replicas.is_confirmed()
+    }
+
+    pub fn next(&self, status: &Status) -> Step {
+        let Some(own) = self.replicas.on(self.node) else { return Step::Rest };
+        let is_reported = own.status.as_ref() == Some(status);
+        match self.act(own) {
+            // A node that no server hears must still end its pods, and let go of the volume.
+            step @ (Step::Abandon | Step::Demote) => step,
+            // I/O waits for this.
+            step @ Step::Ask(Request::GoAlone) if !self.device.link.is_connected() => step,
+            _ if !is_reported => Step::Ask(Request::Report(status.clone())),
+            step => step,
+        }
+    }
+
+    fn act(&self, own: &Replica) -> Step {
+        let device = self.device;
+        let is_home = self.node == self.home;
+        let is_whole = own.is_current && device.disk == DiskState::UpToDate;
+        let is_connected = device.link.is_connected();
+        let is_healthy = is_whole
+            && self.replicas.current_count() == 2
+            && device.link == Link::Established
+            && device.peer_disk == DiskState::UpToDate;
+        if device.is_primary && self.demand == Demand::None && !device.is_suspended {
+            Step::Demote
+        } else if self.is_abandoned() && device.is_suspended {
+            Step::Abandon
+        } else if device.is_suspended && is_whole && !is_connected {
+            Step::Ask(Request::GoAlone)
+        } else if device.is_suspended || self.is_abandoned() {
+            Step::Wait(self.obstacle(own))
+        } else if device.is_primary && !is_home && is_whole && self.demand == Demand::Pods {
+            Step::Ask(Request::BecomeHome)
+        } else if !device.is_primary && !is_connected && device.disk == DiskState::UpToDate && self.is_superseded(own) {
+            Step::Ask(Request::Outdate)
+        } else if !device.is_primary && self.demand > Demand::None {
+            self.acquire(own, is_whole)
+        } else if !is_home || device.is_peer_primary || !is_healthy {
+            Step::Rest
+        } else if device.differing_bytes > 0 {
+            // DRBD copies what a comparison has marked only at a resync, from the copy that has gone on alone.
+            Step::Ask(Request::GoAlone)
+        } else if self.is_comparison_due {
+            Step::Compare
+        } else {
+            Step::Rest
+        }
+    }
+
+    fn is_superseded(&self, own: &Replica) -> bool {
+        !own.is_current && self.replicas.is_confirmed()
+    }
+
+    fn acquire(&self, own: &Replica, is_whole: bool) -> Step {
+        let device = self.device;
+        let other = self.replicas.beside(self.node);
+        // A backup on the other node ends when that is no longer the home.
+        let is_free = !device.is_peer_primary || other.is_some_and(|other| other.reports(|status| !status.has_pods));
+        match self.node == self.home {
+            false if is_whole && is_free && self.demand == Demand::Pods => Step::Ask(Request::BecomeHome),
+            true if is_whole && !device.link.is_connected() => Step::Ask(Request::GoAlone),
+            true if is_whole && !device.is_peer_primary => Step::Promote,
+            _ => Step::Wait(self.obstacle(own)),
+        }
+    }
+
+    fn obstacle(&self, own: &Replica) -> String {
+        let other = self.replicas.beside(self.node).map_or("", Replica::node);
+        match self.device.disk {
+            _ if !self.replicas.is_confirmed() => "the nodes have yet to confirm which copy is the newest".into(),
+            DiskState::Diskless => "this node's copy cannot be read".into(),
+            _ if self.device.link == Link::Syncing && !own.is_current => {
+                format!("this node's copy is catching up with that on node {other}")
+            }
+            disk if disk != DiskState::UpToDate || !own.is_current => {
+                format!("this node's copy is outdated, and waits for that on node {other}")
+            }
+            _ => format!("the volume is in use on node {other}"),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+# shellcheck shell=bash disable=SC2154 # cluster.sh sets the variables
+# Sourced after cluster.sh by scripts whose workers need a kernel of their own, as for DRBD. Host 1 is a server that runs
+# no pod, and the workers are emulated machines on the same bridge.
+
+export MEMORY=${MEMORY:-2G}
+
+# vm I ARGUMENT…: machines/vm for the worker hI.
+vm() { HOST=$1 VM=$TESTBED-vm$1 "$testbed/machines/vm" "${@:2}"; }
+kubectl() { admin kubectl "$@"; }
+
+# beside_server COMMAND…: runs it in the server's network, with kubectl. Unlike a command in a host, it can use vm and hosts.
+beside_server() {
+  kubectl config view --raw --flatten >"$TESTBED/kubeconfig"
+  PATH=$programs:$PATH KUBECONFIG=$TESTBED/kubeconfig nsenter --net --target "$(hosts list | awk '$1 == 1 {print $2}')" "$@"
+}
+
+end_emulated_cluster() {
+  local i
+  save_logs || true
+  for i in "${workers[@]}"; do
+    HOST=$i VM=$TESTBED-vm$i timeout 60 "$testbed/machines/vm" run journalctl --no-pager -o short-precise -u rudder >"$out/h$i.log" 2>&1 || true
+    vm "$i" down
+  done
+  hosts down
+}
+
+# install_worker I: installs Rudder and the images, and joins.
+install_worker() {
+  local i=$1 join
+  vm "$i" up
+  vm "$i" put "$RUDDER" /usr/bin/rudder
+  vm "$i" put "$testbed/../../rudder/packaging/rudder.service" /usr/lib/systemd/system
+  vm "$i" put "$TESTBED/images.tar"
+  vm "$i" run sh -ec 'ctr -n k8s.io images import --no-unpack images.tar >/dev/null; rm images.tar; systemctl daemon-reload'
+  read -ra join <<<"$(hosts run 1 "$RUDDER" token)"
+  vm "$i" run "${join[@]}" --node-ip "10.88.0.$i" >"$out/join-h$i.log" 2>&1 || fail "see $out/join-h$i.log"
+  vm "$i" run sync
+}
+
+# start_emulated_cluster WORKERS IMAGE… [-- FLAG…]: the flags are the server's. Sets `workers` to their numbers.
+start_emulated_cluster() {
+  local count=$1 images=() pids=() i
+  shift
+  while [ $# -gt 0 ] && [ "$1" != -- ]; do images+=("$1") && shift; done
+  mapfile -t workers < <(seq 2 $((count + 1)))
+  start_cluster 1 --seed "${@:2}"
+  trap end_emulated_cluster EXIT
+  kubectl taint node h1 node-role.kubernetes.io/control-plane:NoSchedule >/dev/null
+  "$testbed/images/manage" save "$TESTBED/images.tar" "${images[@]}"
+  # The first `up` builds the image that all share.
+  vm 2 up
+  for i in "${workers[@]}"; do
+    install_worker "$i" &
+    pids+=($!)
+  done
+  for i in "${pids[@]}"; do wait "$i"; done
+  for i in "${workers[@]}"; do await_node "$i"; done
+}
