@@ -175,7 +175,10 @@ impl Controller {
         for pod in delete {
             let uid = Some(pod.uid().to_owned());
             let options = DeleteOptions { grace_period_seconds: Some(0), uid, ..DeleteOptions::default() };
-            self.client.delete(&PODS, pod.namespace(), pod.name(), &options).await?;
+            match self.client.delete(&PODS, pod.namespace(), pod.name(), &options).await {
+                Err(error) if error.is_not_found() => {}
+                deleted => drop(deleted?),
+            }
         }
         for pod in evict {
             if let (Err(error), Some(transfer)) = (self.evict(&pod).await, &mut next.transfer)

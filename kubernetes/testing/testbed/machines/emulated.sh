@@ -37,13 +37,13 @@ install_worker() {
   vm "$i" run sync
 }
 
-# start_emulated_cluster WORKERS IMAGE… [-- FLAG…]: the flags are the server's. Sets `workers` to their numbers.
+# start_emulated_cluster WORKERS PATTERN [FLAG…]: the workers get the images whose names match, and the server gets the flags.
+# Sets `workers` to their numbers.
 start_emulated_cluster() {
-  local count=$1 images=() pids=() i
-  shift
-  while [ $# -gt 0 ] && [ "$1" != -- ]; do images+=("$1") && shift; done
+  local count=$1 images pids=() i
+  mapfile -t images < <("$testbed/images/manage" list | awk '{print $3}' | grep -E "pause|$2")
   mapfile -t workers < <(seq 2 $((count + 1)))
-  start_cluster 1 --seed "${@:2}"
+  start_cluster 1 --seed "${@:3}"
   trap end_emulated_cluster EXIT
   kubectl taint node h1 node-role.kubernetes.io/control-plane:NoSchedule >/dev/null
   "$testbed/images/manage" save "$TESTBED/images.tar" "${images[@]}"

@@ -19,7 +19,7 @@ pub enum Step {
     Ask(Request),
     Promote,
     Demote,
-    /// The other node has taken over: kill the writers, and then fail their I/O.
+    /// The other node may have taken over: kill the writers, and then fail their I/O.
     Abandon,
     Compare,
 }
@@ -39,7 +39,8 @@ impl Situation<'_> {
     pub fn is_abandoned(&self) -> bool {
         let device = self.device;
         let is_stuck = device.is_suspended || (device.disk == DiskState::Diskless && !device.link.is_connected());
-        device.is_primary && is_stuck && self.node != self.home && self.replicas.is_confirmed()
+        // After a rollback the copies must connect, and a primary refuses a peer with newer data.
+        device.is_primary && is_stuck && (self.node != self.home || !self.replicas.is_confirmed())
     }
 
     pub fn next(&self, status: &Status) -> Step {

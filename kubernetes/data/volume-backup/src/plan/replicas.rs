@@ -1,10 +1,10 @@
 //! The servers' own decisions about a replicated volume: failover, and the place of its second copy.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
 use api_types::core::Pod;
 use local_volume::{
-    replicas::{DiskState, Link, Replica},
+    replicas::{DiskState, Link, Replica, Status},
     state::Volume,
 };
 
@@ -44,6 +44,7 @@ pub(super) fn apply(volume: &Volume, cluster: &Cluster, now: i64, plan: &mut Pla
     if volume.is_reclaimed {
         return next.keep_one_copy();
     }
+    plan.delete.extend(cluster.users(volume).into_iter().filter(|pod| has_lost_device(pod, volume)).cloned());
     // The pods follow only once the write that has changed the home has succeeded.
     if next.home != volume.home || next.replicas != volume.replicas || !volume.replicas.is_confirmed() {
         return;
@@ -55,13 +56,23 @@ pub(super) fn apply(volume: &Volume, cluster: &Cluster, now: i64, plan: &mut Pla
     }
 }
 
+fn has_run(pod: &Pod) -> bool {
+    let mut containers = pod.status.init_container_statuses.iter().chain(&pod.status.container_statuses);
+    containers.any(|container| !container.container_id.is_empty())
+}
+
+/// Whether all of the pod's I/O fails. The device can be repaired only once no pod has it.
+fn has_lost_device(pod: &Pod, volume: &Volume) -> bool {
+    let is_dead =
+        |status: &Status| status.has_pods && status.disk == DiskState::Diskless && !status.link.is_connected();
+    has_run(pod) && volume.replicas.on(&pod.spec.node_name).is_some_and(|copy| copy.reports(is_dead))
+}
+
 /// Whether the pod is on a node that is not the home, and cannot become it. Such a pod can write nothing that the home
 /// lacks, so its successor need not wait until its node confirms its end.
-fn is_fenced(pod: &Arc<Pod>, volume: &Volume, cluster: &Cluster) -> bool {
-    let mut containers = pod.status.init_container_statuses.iter().chain(&pod.status.container_statuses);
-    let has_run = containers.any(|container| !container.container_id.is_empty());
+fn is_fenced(pod: &Pod, volume: &Volume, cluster: &Cluster) -> bool {
     let copy = volume.replicas.on(&pod.spec.node_name).filter(|copy| copy.node() != volume.home.node);
-    copy.is_some_and(|copy| cluster.working_node(copy.node()).is_err() || (has_run && !copy.is_current))
+    copy.is_some_and(|copy| cluster.working_node(copy.node()).is_err() || (has_run(pod) && !copy.is_current))
 }
 
 fn rebuild(volume: &mut Volume, cluster: &Cluster, now: i64) {

@@ -139,10 +139,17 @@ pub async fn open(options: &Options, lease: &Lease, directory: &Path, image: &Im
         if is_open(&volume) {
             return Ok(());
         }
-        let found = offered.clone().map_or_else(|| loop_device::attach(&file), Ok)?;
-        if !image.is_block && !mounter::is_mounted(&data(&volume))? {
-            mount(&found, &data(&volume), &image)?;
-        }
+        let mounted = |device: &Path| {
+            if !image.is_block && !mounter::is_mounted(&data(&volume))? {
+                mount(device, &data(&volume), &image)?;
+            }
+            Ok(device.to_owned())
+        };
+        let found = match &offered {
+            Some(device) => mounted(device)?,
+            None if image.is_block => loop_device::attach(&file)?,
+            None => loop_device::with_device(&file, mounted)?,
+        };
         symlink(found, device(&volume)).map_err(at(&device(&volume)))
     })
     .await

@@ -1,0 +1,22 @@
+# What the specs for external storage drivers may expect of a storage class. CLASS is replaced with its name.
+StorageClass: {FromExistingClassName: CLASS}
+DriverInfo:
+  Name: rudder.io/CLASS
+  SupportedSizeRange: {Min: 64Mi}
+  SupportedFsType: {ext4: {}}
+  SupportedMountOption: {nodiratime: {}}
+  TopologyKeys: [kubernetes.io/hostname]
+  Capabilities:
+    persistence: true
+    block: true
+    fsGroup: true
+    exec: true
+    multipods: true
+    singleNodeVolume: true
+    topology: true
+    controllerExpansion: true
+    nodeExpansion: true
+    onlineExpansion: true
+    offlineExpansion: true
+    readWriteOncePod: true
+    capacity: true
