@@ -11,7 +11,7 @@ Requires(post): coreutils
 # The second names are SUSE's.
 Requires: nftables, iptables, kmod, (iproute or iproute2)
 # Weak, because RHEL's own repositories have no containerd, and a node may run another runtime.
-Recommends: containerd, runc, (containernetworking-plugins or cni-plugins)
+Recommends: containerd, runc, (containernetworking-plugins or cni-plugins), e2fsprogs, drbd-utils
 %else
 Requires(post): (shadow-utils or shadow)
 %endif

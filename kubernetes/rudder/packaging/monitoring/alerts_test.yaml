@@ -53,6 +53,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, claim: shop/db}
             exp_annotations: {summary: "The claim shop/db has no recent copy."}
+  - name: a replicated claim stays degraded; a reboot is quiet
+    interval: 1m
+    input_series:
+      - {series: 'rudder_volume_current_copies{instance="a",claim="shop/db"}', values: '1x30'}
+      - {series: 'rudder_volume_current_copies{instance="a",claim="shop/web"}', values: '1x10 2x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RudderVolumeDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, claim: shop/db}
+            exp_annotations: {summary: "The replicated claim shop/db lacks a current copy."}
   - name: a claim's copies stay inconsistent; one busy hour is quiet
     interval: 1m
     input_series:

@@ -89,6 +89,12 @@ additionalPrometheusRulesMap:
             labels: {severity: critical}
             annotations:
               summary: "The claim {{ $labels.claim }} has no recent copy."
+          - alert: RudderVolumeDegraded
+            expr: min by (claim) (rudder_volume_current_copies) < 2
+            for: 15m
+            labels: {severity: warning}
+            annotations:
+              summary: "The replicated claim {{ $labels.claim }} lacks a current copy."
           - alert: RudderVolumeBackupInconsistent
             expr: max by (claim) (rudder_volume_backup_inconsistent) > 0
             for: 2h

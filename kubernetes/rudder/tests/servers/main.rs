@@ -41,6 +41,8 @@ mod upgrade;
 #[cfg(feature = "embedded-store")]
 mod volume_backups;
 #[cfg(feature = "embedded-store")]
+mod volume_images;
+#[cfg(feature = "embedded-store")]
 mod volume_rollbacks;
 #[cfg(feature = "embedded-store")]
 mod volume_sets;
@@ -82,6 +84,7 @@ fn main() -> ExitCode {
             traffic::pods_do_not_notice_that_rudder_is_away,
             traffic::machine_loss::a_site_heals_after_a_power_cut_and_outlives_the_majority,
             volume_backups::a_claim_is_backed_up_moved_and_restored_on_a_new_machine,
+            volume_images::an_image_has_its_size_and_is_backed_up_moved_and_undeleted,
             volume_rollbacks::a_claim_keeps_its_present_data,
             backups::one_server_has_history_undelete_and_restore,
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
@@ -129,6 +132,7 @@ fn main() -> ExitCode {
             monitoring::every_component_has_its_metrics,
             doctor::each_planted_fault_is_found_before_the_start,
             ingress::the_class_is_not_the_default_beside_another_controller,
+            volume_images::a_raw_device_grows_while_a_pod_has_it,
             volumes::a_reset_deletes_only_rudders_volumes,
         ]);
         all.extend(cases![async

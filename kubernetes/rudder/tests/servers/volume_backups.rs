@@ -383,7 +383,7 @@ pub async fn cordon(client: &Client, machine: &Machine, is_cordoned: bool) {
 }
 
 /// Waits until the file is longer than `before`, with which it must begin, and returns it.
-async fn grown(machine: &Machine, file: &str, before: &str) -> String {
+pub async fn grown(machine: &Machine, file: &str, before: &str) -> String {
     eventually(&format!("a pod writes to {file} on {}", machine.name()), async || {
         let (exists, text) = machine.run(&format!("cat {file}"));
         assert!(!exists || text.starts_with(before), "lines are lost:\n{before}\nhas become\n{text}");
