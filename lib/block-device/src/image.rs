@@ -40,6 +40,11 @@ pub fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     file.sync_all().map_err(at(path))
 }
 
+/// Makes all writes to the file durable.
+pub fn flush(path: &Path) -> io::Result<()> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(at(path))
+}
+
 /// The ranges outside of which the file has only zeros, in order.
 pub fn written_ranges(path: &Path) -> io::Result<Vec<Range<u64>>> {
     let file = File::open(path).map_err(at(path))?;

@@ -92,7 +92,8 @@ fn bitmap_runs(image_bytes: u64, written: &[Range<u64>]) -> Vec<(u64, u64)> {
         extend_to(range.start / WORD_BYTES, 0);
         extend_to(range.end.div_ceil(WORD_BYTES), u64::MAX);
     }
-    extend_to(image_bytes.div_ceil(WORD_BYTES), 0);
+    // drbdmeta writes it with direct I/O, and the disk's sectors may have 4 KiB.
+    extend_to(image_bytes.div_ceil(WORD_BYTES).next_multiple_of(4096 / 8), 0);
     runs
 }
 
@@ -132,7 +133,7 @@ mod tests {
             let has_data = |word: u64| {
                 written.iter().any(|range| range.start < (word + 1) * WORD_BYTES && range.end > word * WORD_BYTES)
             };
-            assert_eq!(words, Vec::from_iter((0..bytes / WORD_BYTES).map(has_data)), "seed {seed}");
+            assert_eq!(words, Vec::from_iter((0..512).map(has_data)), "seed {seed}");
         }
     }
 }

@@ -13,7 +13,13 @@ pub mod metadata;
 mod module;
 mod state;
 
-use std::{io, net::SocketAddr, path::Path, process::Command};
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 pub use self::{
     module::{check, is_loaded},
@@ -26,7 +32,7 @@ use crate::{
 
 /// The lowest device number that is given. Resources that people configure have lower ones.
 const FIRST_MINOR: u32 = 21000;
-const FENCING: &str = "--fencing=resource-and-stonith";
+const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 const DISK_OPTIONS: [&str; 5] = [
     "--on-io-error=detach",
     // A write outside the activity log costs a write of the metadata. This log covers 24 GiB.
@@ -111,8 +117,12 @@ pub fn create(name: &str) -> io::Result<()> {
 
 impl State {
     fn on_device(&self, action: &str, options: &[&str]) -> io::Result<()> {
+        self.ask(action, options).map(drop)
+    }
+
+    fn ask(&self, action: &str, options: &[&str]) -> io::Result<String> {
         let minor = self.minor.ok_or_else(|| io::Error::other(format!("{} has no device", self.name)))?;
-        drbdsetup(&[&[action, &minor.to_string()], options].concat()).map(drop)
+        drbdsetup(&[&[action, &minor.to_string()], options].concat())
     }
 
     fn refreshed(&self) -> io::Result<Self> {
@@ -120,26 +130,25 @@ impl State {
         found.ok_or_else(|| io::Error::other(format!("{} has vanished", self.name)))
     }
 
-    /// Gives the device its disk. [`Self::require_fencing`] must follow, also if this process ends first.
+    /// Gives a secondary its disk. [`Self::require_fencing`] must follow, also if this process ends first.
     ///
     /// With fencing, DRBD would attach the disk as only consistent. Forcing such a disk to be primary overwrites the id
     /// that its bitmap refers to, after which the peer's data counts as unrelated.
     pub fn attach(&self, image: &Path, metadata: &Path) -> io::Result<()> {
         metadata::apply_activity_log(metadata)?;
-        let fencing = if self.is_primary { FENCING } else { "--fencing=dont-care" };
         loop_device::with_device(image, |image| {
             loop_device::with_device(metadata, |metadata| {
                 let devices = [image, metadata].map(Path::to_string_lossy);
                 self.on_device(
                     "attach",
-                    &[&[&*devices[0], &*devices[1], "flexible", fencing], &DISK_OPTIONS[..]].concat(),
+                    &[&[&*devices[0], &*devices[1], "flexible", "--fencing=dont-care"], &DISK_OPTIONS[..]].concat(),
                 )
             })
         })
     }
 
     pub fn require_fencing(&self) -> io::Result<()> {
-        self.on_device("disk-options", &[FENCING])
+        self.on_device("disk-options", &["--fencing=resource-and-stonith"])
     }
 
     /// The peer that the resource has or looks for.
@@ -193,8 +202,14 @@ impl State {
         if self.refreshed()?.disk != DiskState::Diskless {
             self.on_device("detach", &["--force"])?;
         }
-        if self.refreshed()?.disk != DiskState::Diskless {
-            return Err(io::Error::other("the disk is still attached"));
+        // A disk that is still failing would get a new id from `resume-io`, and the copies would count as diverged.
+        let deadline = Instant::now() + DETACH_TIMEOUT;
+        while !self.ask("dstate", &[])?.starts_with("Diskless") {
+            if Instant::now() > deadline {
+                return Err(io::Error::other("the disk is still attached"));
+            }
+            // Poll, because a forced detach returns at once.
+            std::thread::sleep(Duration::from_millis(20));
         }
         self.on_device("resume-io", &[])
     }
@@ -208,6 +223,10 @@ impl State {
     pub fn grow(&self, image: &Path, metadata: &Path) -> io::Result<()> {
         loop_device::resize(metadata)?;
         loop_device::resize(image)?;
+        // The secondary's command resizes both. On the primary it would hang for good if the peer had just died.
+        if self.is_primary && self.link.is_connected() {
+            return Ok(());
+        }
         let alone: &[&str] = if self.link.is_connected() { &[] } else { &["--assume-peer-has-space"] };
         self.on_device("resize", &[&["--assume-clean"], alone].concat())
     }

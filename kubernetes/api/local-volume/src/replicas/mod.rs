@@ -6,6 +6,7 @@
 //!   which only a current home can ask for.
 //! - The home changes only to a current copy. Both are conditional writes to one object, so only one of them succeeds.
 //! - Only the home says that the other copy has caught up, since only it can have leave to go on alone.
+//! - A secondary that has been restarted may lack its last writes, so it is not current until it has met the home.
 //! - Each decision has a new *epoch*. A request names the epoch that its node knew before it looked at its device, so
 //!   a late one has no effect.
 //!
@@ -109,7 +110,7 @@ pub enum Request {
     BecomeHome,
     /// Leave to acknowledge writes without the other copy.
     GoAlone,
-    /// Leave to mark its own copy as outdated in DRBD's metadata.
+    /// Leave to mark its own copy as outdated in DRBD's metadata. The store then has that mark too.
     Outdate,
     /// A [`Dropped`] copy is out of the way.
     Removed(Stamp),

@@ -43,6 +43,22 @@ impl Situation<'_> {
         device.is_primary && is_stuck && (self.node != self.home || !self.replicas.is_confirmed())
     }
 
+    /// Whether a device without a peer may look for the other copy.
+    ///
+    /// A secondary acknowledges writes before it has flushed them, so a power cut may take some. A suspended primary
+    /// would not send those again. Such a copy therefore has itself marked as outdated first, and then waits for the
+    /// home's report, which comes only after the home has resumed and has marked those writes for the resync.
+    pub fn may_connect(&self) -> bool {
+        let has_reported = self.replicas.on(self.home).is_some_and(|home| home.status.is_some());
+        !self.defers_to_home() || (self.device.disk != DiskState::UpToDate && has_reported)
+    }
+
+    /// After a boot, a copy is a secondary that does not look for its peer yet.
+    fn defers_to_home(&self) -> bool {
+        let is_fresh = !self.device.is_primary && self.device.link == Link::StandAlone;
+        is_fresh && self.node != self.home && self.replicas.is_current_on(self.home)
+    }
+
     pub fn next(&self, status: &Status) -> Step {
         let Some(own) = self.replicas.on(self.node) else { return Step::Rest };
         let is_reported = own.status.as_ref() == Some(status);
@@ -92,7 +108,7 @@ impl Situation<'_> {
     }
 
     fn is_superseded(&self, own: &Replica) -> bool {
-        !own.is_current && self.replicas.is_confirmed()
+        (!own.is_current && self.replicas.is_confirmed()) || self.defers_to_home()
     }
 
     fn acquire(&self, own: &Replica, is_whole: bool) -> Step {

@@ -40,6 +40,10 @@ impl Volume {
             }
             // The new epoch voids a report from before the node lost its peer, by which the copy would be current.
             Request::Outdate if is_confirmed && !own.is_current => self.replicas.decide(),
+            Request::Outdate if !is_home && self.replicas.is_current_on(&self.home.node) => {
+                self.copy_on(node).is_current = false;
+                self.replicas.decide();
+            }
             Request::IsBehind if is_confirmed => self.rewind(Check { id: token(), ..Check::default() }),
             _ => return false,
         }
@@ -91,16 +95,15 @@ impl Volume {
         self.replicas.decide();
     }
 
-    /// Makes the other node the home, if it is current and the present home cannot write.
+    /// Makes the other node the home, if it is current, and the present home is gone or its disk has failed.
     ///
     /// A home that is not ready may only be restarting Rudder. It counts as gone once its peer has lost it too.
     pub fn fail_over(&mut self, is_ready: impl Fn(&str) -> bool) {
         let home = &self.home.node;
         let other = self.replicas.beside(home).filter(|other| other.is_current && is_ready(other.node()));
         let (Some(own), Some(other)) = (self.replicas.on(home), other.cloned()) else { return };
-        let is_gone = !is_ready(home) && other.reports(|status| !status.link.is_connected());
-        let has_failed = !own.is_current && own.reports(|status| !status.is_writing);
-        if (is_gone || has_failed)
+        let is_gone = !is_ready(home) && other.reports(|status| status.link == Link::Connecting);
+        if (is_gone || !own.is_current)
             && other.reports(|status| status.disk == DiskState::UpToDate)
             && self.may_change_home()
         {

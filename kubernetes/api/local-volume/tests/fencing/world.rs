@@ -106,6 +106,17 @@ impl World {
     }
 
     pub fn power_off(&mut self, node: usize) {
+        // A report that it has lost its peer lets a copy take over, and the node flushes before it sends one.
+        let is_following = self.store.replicas.is_confirmed()
+            && self.store.home.node != NAMES[node]
+            && self.store.replicas.on(NAMES[node]).is_some_and(|own| own.reports(Status::is_in_sync))
+            && self.messages.iter().all(|message| message.node != node);
+        if let Some(peer) = self.peer_of(node).filter(|_| is_following) {
+            let [own, other] = self.pair(node, peer);
+            if other.device.is_primary && own.writes.last() == other.writes.last() {
+                own.writes.pop_last();
+            }
+        }
         self.disconnect(node);
         self.restart_rudder(node);
         let node = &mut self.nodes[node];
@@ -158,8 +169,11 @@ impl World {
                 .copy
                 .as_ref()
                 .filter(|copy| Some(copy.stamp) == member.member.stamp);
-            if copy.is_some_and(|copy| copy.mark == DiskState::UpToDate && !copy.writes.is_superset(&self.acknowledged))
-            {
+            let will_defer =
+                |copy: &Copy| copy.device.link == Link::StandAlone && member.node() != self.store.home.node;
+            if copy.is_some_and(|copy| {
+                !will_defer(copy) && copy.mark == DiskState::UpToDate && !copy.writes.is_superset(&self.acknowledged)
+            }) {
                 return Err(format!("the copy on node {} counts as current, and lacks a write", member.node()));
             }
         }
@@ -258,6 +272,7 @@ impl World {
             Situation { node: NAMES[node], home: &known.home.node, replicas, device, demand, is_comparison_due: false };
         let wanted = replicas.beside(NAMES[node]).and_then(|other| other.member.stamp);
         if !situation.is_abandoned()
+            && (situation.may_connect() || copy.peer.is_some())
             && copy.peer != wanted
             && (copy.peer.is_some() || device.disk != DiskState::Diskless)
         {

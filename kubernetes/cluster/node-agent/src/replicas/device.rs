@@ -4,7 +4,10 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use anyhow::Context as _;
 use block_device::drbd::{self, Connection, DiskState, Link, metadata};
-use local_volume::{image, replicas::Device};
+use local_volume::{
+    image,
+    replicas::{Device, Situation},
+};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -15,10 +18,6 @@ use crate::volumes::protocol::Assignment;
 const CONNECT_PAUSE: Duration = Duration::from_secs(2);
 const GROW_PAUSE: Duration = Duration::from_secs(2);
 const REPAIR_PAUSE: Duration = Duration::from_secs(30);
-
-fn attach(device: &Device, found: &Found) -> io::Result<()> {
-    device.attach(&found.path.join(image::FILE), &found.path.join(image::METADATA))
-}
 
 impl Worker {
     /// Creates the resource with its disk.
@@ -32,21 +31,22 @@ impl Worker {
             drbd::create(&name)?;
             let device = drbd::list()?.into_iter().find(|state| state.name == name);
             let device = device.ok_or_else(|| io::Error::other("the new resource has vanished"))?;
-            attach(&device, &found).inspect_err(|_| drop(device.remove()))
+            let attached = device.attach(&found.path.join(image::FILE), &found.path.join(image::METADATA));
+            attached.inspect_err(|_| drop(device.remove()))
         };
         self.on_device(set_up).await.with_context(|| format!("cannot attach {}", assignment.directory.display()))
     }
 
     /// Tries a disk again that DRBD has detached after an error. It then catches up like any copy that was away.
-    pub(super) async fn reattach(&mut self, found: &Found, device: &Device) -> io::Result<()> {
-        if Instant::now() < self.repair_after {
+    ///
+    /// A primary must wait until its pod has moved. If it lost its peer during the resync, DRBD would not suspend it.
+    pub(super) async fn reattach(&mut self, device: &Device) -> io::Result<()> {
+        if device.is_primary || Instant::now() < self.repair_after {
             return Ok(());
         }
         self.repair_after = Instant::now() + REPAIR_PAUSE;
-        let found = found.clone();
         // A device that was abandoned accepts no disk.
-        self.change(device, move |device| if device.is_primary { attach(device, &found) } else { device.remove() })
-            .await
+        self.change(device, Device::remove).await
     }
 
     pub(super) fn has_peer(&self, assignment: &Assignment) -> bool {
@@ -59,8 +59,9 @@ impl Worker {
         &mut self,
         assignment: &Assignment,
         found: &Found,
-        device: &Device,
+        situation: &Situation<'_>,
     ) -> anyhow::Result<bool> {
+        let device = situation.device;
         if !self.has_fencing && device.disk != DiskState::Diskless {
             self.change(device, Device::require_fencing).await?;
             self.has_fencing = true;
@@ -88,7 +89,7 @@ impl Worker {
         }
         let grown = self.grow(assignment, found, device).await;
         let connected = match wanted {
-            Ok(wanted) => self.connect(device, wanted).await,
+            Ok(wanted) => self.connect(device, wanted.filter(|_| situation.may_connect())).await,
             Err(error) => Err(error),
         };
         let has_changed = matches!(connected, Ok(true));

@@ -15,6 +15,7 @@ use block_device::drbd::{self, Connection, DiskState, Link};
 use kubelet::{Barred, Offer};
 use local_volume::{
     held::Stamp,
+    image,
     replicas::{Demand, Device, Request, Situation, Status, Step},
 };
 use tokio::{
@@ -202,7 +203,7 @@ impl Worker {
             demand,
             is_comparison_due: is_turn && age >= COMPARISON_INTERVAL.as_secs(),
         };
-        if !situation.is_abandoned() && self.maintain(assignment, found, device).await? {
+        if !situation.is_abandoned() && self.maintain(assignment, found, &situation).await? {
             return Ok(Next::Again);
         }
         let status = Status { error: self.trouble.clone(), ..Status::of(device, demand) };
@@ -215,7 +216,7 @@ impl Worker {
         // The store must know of a failed disk before that is tried again, since its metadata may still look current.
         if device.disk == DiskState::Diskless && matches!(step, Step::Rest | Step::Wait(_)) && !situation.is_abandoned()
         {
-            self.reattach(found, device).await?;
+            self.reattach(device).await?;
         }
         match step {
             Step::Rest => {
@@ -227,7 +228,14 @@ impl Worker {
                 self.offer_obstacle(obstacle);
                 return Ok(Next::After(BUSY));
             }
-            Step::Ask(request) => return self.request(assignment, device, request).await,
+            Step::Ask(request) => {
+                // The last writes of a lost primary may be unflushed, and this request may make the copy the home.
+                if !device.is_primary && device.link == Link::Connecting && device.disk == DiskState::UpToDate {
+                    let file = found.path.join(image::FILE);
+                    self.on_device(move || block_device::image::flush(&file)).await?;
+                }
+                return self.request(assignment, device, request).await;
+            }
             Step::Promote => self.change(device, Device::promote).await?,
             Step::Demote => self.change(device, Device::demote).await?,
             Step::Abandon => self.abandon(device).await?,

@@ -8,7 +8,8 @@ spec:
   template:
     metadata: {labels: {app: database}}
     spec:
-      terminationGracePeriodSeconds: 20
+      # At SIGTERM, PostgreSQL would wait for its clients.
+      terminationGracePeriodSeconds: 1
       containers:
       - name: postgres
         image: ghcr.io/cloudnative-pg/postgresql:15-minimal-bookworm

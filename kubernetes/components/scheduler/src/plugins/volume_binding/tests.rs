@@ -108,3 +108,19 @@ fn an_exclusive_claim_is_provisioned_on_any_node_but_used_by_one_pod() {
     cache.update_claim(&claim("", "ReadWriteOnce"));
     assert_eq!(reasons(&cache, &pod), ["pod has unbound immediate PersistentVolumeClaims"]);
 }
+
+#[test]
+fn the_pods_of_a_replicated_claim_share_a_node() {
+    let mut cache = cluster();
+    cache.storage.volumes.update(&added(json!({
+        "metadata": {"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": "rudder.io/replicated"}},
+    })));
+    cache.update_claim(&added(json!({
+        "metadata": {"name": "data", "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+        "spec": {"volumeName": "pvc-1", "accessModes": ["ReadWriteOnce"]},
+        "status": {"phase": "Bound"},
+    })));
+    assert_eq!(reasons(&cache, &pod("second")), ["", ""]);
+    cache.set_pod(pod("first"), &"b".into());
+    assert_eq!(reasons(&cache, &pod("second")), [Conflict::InUseElsewhere.reason(), ""]);
+}

@@ -3,6 +3,7 @@
 
 mod companions;
 mod health;
+mod images;
 mod recovery;
 mod replicas;
 mod rules;
