@@ -6,7 +6,7 @@ use api_client::{
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use testkit::{Lab, Machine, eventually, until, workloads};
+use testkit::{Lab, Machine, eventually, lan::SHARED, until, workloads};
 
 use crate::{
     cluster::claim,
@@ -18,7 +18,7 @@ const WRITER: &str = "dd if=/dev/zero of=/data/large bs=1M count=40 2>&1; rm /da
 
 pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab) {
     let [server, worker] = lab.machines();
-    server.start("").await;
+    server.start(&format!("--backup-dir {SHARED}/backups")).await;
     worker.join_worker(&server, "").await;
     let client = server.client();
     cordon(&client, &server, true).await;

@@ -32,6 +32,8 @@ install_worker() {
   vm "$i" put "$testbed/../../rudder/packaging/rudder.service" /usr/lib/systemd/system
   vm "$i" put "$TESTBED/images.tar"
   vm "$i" run sh -ec 'ctr -n k8s.io images import --no-unpack images.tar >/dev/null; rm images.tar; systemctl daemon-reload'
+  # These take a third of a boot.
+  vm "$i" run systemctl --quiet mask apparmor modprobe@drm
   read -ra join <<<"$(hosts run 1 "$RUDDER" token)"
   vm "$i" run "${join[@]}" --node-ip "10.88.0.$i" >"$out/join-h$i.log" 2>&1 || fail "see $out/join-h$i.log"
   vm "$i" run sync

@@ -117,12 +117,8 @@ pub fn create(name: &str) -> io::Result<()> {
 
 impl State {
     fn on_device(&self, action: &str, options: &[&str]) -> io::Result<()> {
-        self.ask(action, options).map(drop)
-    }
-
-    fn ask(&self, action: &str, options: &[&str]) -> io::Result<String> {
         let minor = self.minor.ok_or_else(|| io::Error::other(format!("{} has no device", self.name)))?;
-        drbdsetup(&[&[action, &minor.to_string()], options].concat())
+        drbdsetup(&[&[action, &minor.to_string()], options].concat()).map(drop)
     }
 
     fn refreshed(&self) -> io::Result<Self> {
@@ -204,7 +200,7 @@ impl State {
         }
         // A disk that is still failing would get a new id from `resume-io`, and the copies would count as diverged.
         let deadline = Instant::now() + DETACH_TIMEOUT;
-        while !self.ask("dstate", &[])?.starts_with("Diskless") {
+        while !drbdsetup(&["events2", "--now", &self.name])?.contains(" disk:Diskless") {
             if Instant::now() > deadline {
                 return Err(io::Error::other("the disk is still attached"));
             }

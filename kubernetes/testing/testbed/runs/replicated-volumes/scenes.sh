@@ -3,7 +3,7 @@
 SCENES=(growth block guard comparison restore undelete reboot rollback wireguard memory speed move rebuild wordpress reset)
 patience=400
 
-rudder() { admin "$RUDDER" "$@"; }
+rudder() { admin env RUDDER_BACKUP_DIR=/var/lib/etcd/backups "$RUDDER" "$@"; }
 k() { kubectl --namespace "$scene" "$@"; }
 on() { vm "${1#h}" run sh -ec "$2"; }
 app() { k exec deploy/app -- sh -ec "$1"; }
@@ -105,7 +105,8 @@ scene_comparison() {
   deploy
   path=$(image)
   on "$idle" "echo damage | dd of=$path bs=1M seek=30 conv=notrunc,fsync 2>/dev/null"
-  state=$(replicas '.comparedAt = 1 | tojson')
+  # jq would round the stamps.
+  state=$(kubectl get pv "$(volume)" -o 'jsonpath={.metadata.annotations.rudder\.io/replicas}' | sed 's/"comparedAt":[0-9]*/"comparedAt":1/')
   kubectl annotate --overwrite pv "$(volume)" "rudder.io/replicas=$state" >/dev/null
   eventually prints VolumeCopiesDiffered k get events
   eventually is 0 on "$idle" "dd if=$path bs=1M skip=30 count=1 iflag=direct 2>/dev/null | grep -ac damage || :"

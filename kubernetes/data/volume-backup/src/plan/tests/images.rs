@@ -16,6 +16,7 @@ fn stored_image(name: &str) -> PersistentVolume {
     volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] = "rudder.io/replicated".into();
     volume["metadata"]["annotations"]["rudder.io/directory"] = "created".into();
     volume["spec"]["local"]["path"] = format!("/volumes/{name}/image").into();
+    volume["metadata"]["annotations"]["rudder.io/provisioned-path"] = volume["spec"]["local"]["path"].clone();
     volume["spec"]["capacity"] = json!({"storage": "1Gi"});
     PersistentVolume::from_json(&volume).unwrap()
 }
