@@ -13,7 +13,7 @@ use crate::{
     volume_backups::{VOLUMES, cordon, deployment_with_claim, grown},
 };
 
-const WRITER: &str = "dd if=/dev/zero of=/data/large bs=1M count=40 2>&1; rm /data/large; \
+const WRITER: &str = "error=$(dd if=/dev/zero of=/data/large bs=1M count=40 2>&1); rm /data/large; echo $error >/data/error; \
                       while :; do echo $HOSTNAME >>/data/log; sleep 0.1; done";
 
 pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab) {
@@ -30,7 +30,7 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
     let data = format!("/run/rudder-volumes/{volume}/data");
     let log = format!("{data}/log");
     let written = grown(&worker, &log, "").await;
-    assert!(workloads::logs(&client, "app=writer").await.contains("No space left on device"));
+    assert!(worker.must(&format!("cat {data}/error")).contains("No space left on device"));
     let blocks = worker.must(&format!("stat -c '%s %b' {VOLUMES}/{volume}/image"));
     let [bytes, sectors] = [0, 1].map(|index| blocks.split(' ').nth(index).unwrap().parse::<u64>().unwrap());
     assert!(bytes == 32 << 20 && sectors * 512 >= bytes, "{blocks}");
@@ -40,7 +40,7 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
     worker.restart().await;
 
     server.must("rudder volume backup data");
-    assert!(server.must("rudder volume backups data").contains("frozen"));
+    assert!(server.must("rudder volume list").contains("frozen"));
     worker.must(&format!("touch {data}/later"));
     server.must("timeout 300 rudder volume restore data --yes");
     let written = grown(&worker, &log, &written).await;
