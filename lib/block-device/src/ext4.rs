@@ -14,8 +14,8 @@ pub fn check() -> io::Result<()> {
 
 /// Formats an image file. That makes holes in it, so allocate it afterwards.
 pub fn format(image: &Path) -> io::Result<()> {
-    // A small file system would get smaller blocks and more inodes, and keep them when it grows.
-    run(system_command("mkfs.ext4").args(["-q", "-F", "-m0", "-T", "default"]).arg(image)).map(drop)
+    // A small file system would get smaller blocks, and keep them when it grows.
+    run(system_command("mkfs.ext4").args(["-q", "-F", "-m0", "-b4096"]).arg(image)).map(drop)
 }
 
 /// Repairs what is safe to repair, as Kubernetes does before it mounts a device.
@@ -30,7 +30,9 @@ pub fn repair(device: &Path) -> io::Result<()> {
 
 pub fn mount(device: &Path, target: &Path, options: &[&str]) -> io::Result<()> {
     let options = [&["defaults"], options].concat().join(",");
-    run(system_command("mount").args(["-t", "ext4", "-o", &options]).arg(device).arg(target)).map(drop)
+    run(system_command("mount").args(["-t", "ext4", "-o", &options]).arg(device).arg(target))
+        .map(drop)
+        .map_err(|error| io::Error::new(error.kind(), format!("with the options {options}: {error}")))
 }
 
 /// Grows a mounted file system to the size of its device.

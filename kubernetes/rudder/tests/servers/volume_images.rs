@@ -51,6 +51,11 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
     let copied = worker.must(&plain);
     assert!(!copied.is_empty() && written.starts_with(&copied), "{copied}");
 
+    let large = format!("{VOLUMES}/{}/large", volume_of(&client, "plain").await);
+    worker.must(&format!("head -c 17M /dev/zero >{large}"));
+    server.must("rudder volume backup plain");
+    server.refused("rudder volume restore plain --into small --class disk --size 16Mi", "give a larger --size");
+
     cordon(&client, &server, false).await;
     server.must(&format!("timeout 300 rudder volume move data --to {}", server.name()));
     let written = grown(&server, &log, &written).await;
@@ -72,7 +77,7 @@ pub async fn a_raw_device_grows_while_a_pod_has_it(lab: Lab) {
     let server = lab.machine();
     server.start("").await;
     let client = server.client();
-    let mut raw = sized("raw", "disk", "16Mi");
+    let mut raw = sized("raw", "disk", "1");
     raw["spec"]["volumeMode"] = "Block".into();
     client.create(&PERSISTENT_VOLUME_CLAIMS, &raw).await.unwrap();
     let script = "until echo far | dd of=/dev/raw bs=1M seek=20 conv=fsync; do sleep 0.2; done";
@@ -82,6 +87,11 @@ pub async fn a_raw_device_grows_while_a_pod_has_it(lab: Lab) {
     pod["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "raw", "devicePath": "/dev/raw"}]);
     until("the default service account exists", async || client.create(&PODS, &pod).await.is_ok()).await;
     workloads::until(&client, &PODS, "raw", |pod| pod.text("/status/phase") == "Running").await;
+
+    assert_eq!(
+        client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "raw").await.unwrap()["status"]["capacity"]["storage"],
+        "16Mi"
+    );
 
     let request = async |size: &str| {
         let patch = Patch::Merge(json!({"spec": {"resources": {"requests": {"storage": size}}}}));

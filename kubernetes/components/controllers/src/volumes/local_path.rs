@@ -19,11 +19,11 @@ use api_types::{
     storage::{StorageClass, VolumeBindingMode},
 };
 use local_volume::{
-    image::Kind,
+    image::{self, Kind},
     layout::{self, DEFAULT_ROOT},
     state::{self, CREATED, DIRECTORY, EPHEMERAL_CLAIM, HOSTNAME_LABEL, NODE, PENDING, PROVISIONED_PATH, affinity_to},
 };
-use schema::Object;
+use schema::{Format, Object, Quantity};
 
 use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, class, ephemeral_claim_name, matching, pods_of_claim};
 use crate::runner::{View, Write};
@@ -83,6 +83,12 @@ pub fn kind_for(claim: &PersistentVolumeClaim, kind: Kind) -> Kind {
     if is_ephemeral(claim) { kind.min(Kind::Disk) } else { kind }
 }
 
+/// An image may be larger than the request.
+fn capacity_for(kind: Kind, request: Quantity) -> Quantity {
+    let bytes = i64::try_from(image::bytes_for(request.value())).ok().filter(|_| kind.is_image());
+    bytes.map_or(request, |bytes| Quantity::new(bytes, Format::Binary))
+}
+
 fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
     claim.controller().is_some_and(|owner| owner.kind == Pod::KIND)
 }
@@ -131,7 +137,7 @@ pub fn provision(
     }
     let mut spec = PersistentVolumeSpec {
         access_modes: claim.spec.access_modes.clone(),
-        capacity: [(matching::STORAGE, matching::requested(claim))].into(),
+        capacity: [(matching::STORAGE, capacity_for(kind, *matching::requested(claim)))].into(),
         claim_ref: Some(claim.object_reference().into()),
         node_affinity: Some(affinity_to(&[node.label(HOSTNAME_LABEL).unwrap_or(node.name())], false).into()),
         persistent_volume_reclaim_policy: policy,

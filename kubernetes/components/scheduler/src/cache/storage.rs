@@ -56,6 +56,10 @@ struct Capacity {
 pub struct Capacities<'a>(Option<&'a CapacityIndex>);
 
 impl<'a> Capacities<'a> {
+    pub fn is_empty(self) -> bool {
+        self.0.is_none()
+    }
+
     pub fn have_room(self, size: Quantity, node: &Node) -> bool {
         self.with_room(size, node).next().is_some()
     }

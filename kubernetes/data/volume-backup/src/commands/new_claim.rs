@@ -49,6 +49,16 @@ pub async fn model(
         .with_context(|| format!("the class {name} cannot take the claim"))
 }
 
+/// Fails if a backup whose files have so many `bytes` cannot fit the new image.
+pub fn check_size(original: &Volume, model: &PersistentVolume, bytes: u64) -> anyhow::Result<()> {
+    let Some(new) = state::image(model) else { return Ok(()) };
+    // Sparse files may add up to more than the image that had them.
+    let needed = original.image.as_ref().map_or(bytes, |former| former.bytes.min(bytes));
+    let [needed, size] = [needed, new.bytes].map(|bytes| bytes.div_ceil(1 << 20));
+    ensure!(needed <= size, "the backup has {needed} MiB, and the new claim only {size} MiB: give a larger --size");
+    Ok(())
+}
+
 /// Fails if the node cannot take the image of the claim `name`. One that exists may have its image already.
 pub async fn check_room(
     client: &Client,

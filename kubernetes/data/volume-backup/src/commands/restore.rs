@@ -237,6 +237,7 @@ async fn restore_into(
     let to = cluster.working_node(node).context("--node names another node")?;
     super::ask(client, original, node).await?;
     let model = new_claim::model(client, original, to, options.class.as_deref(), options.size).await?;
+    new_claim::check_size(original, &model, copy.bytes)?;
     new_claim::check_room(client, cluster, &model, name, node).await?;
     let backup = copy.backup_of(&original.name);
     let volume =
@@ -245,6 +246,9 @@ async fn restore_into(
     let finished = progress::finish(client, vec![volume], "restored").await;
     if finished.is_err() {
         eprintln!("Repeat the command, or remove the new claim: `kubectl delete pvc -n {} {name}`", original.namespace);
+        if local_volume::state::image(&model).is_some() {
+            eprintln!("If it has no space left, remove it and give a larger --size, which also adds inodes.");
+        }
     }
     finished
 }

@@ -17,6 +17,8 @@ pub struct Chosen {
     pub snapshot: String,
     /// In seconds since the epoch.
     pub time: i64,
+    /// The size of all files.
+    pub bytes: u64,
     pub may_be_inconsistent: bool,
 }
 
@@ -60,6 +62,7 @@ pub fn chosen(copy: &VolumeCopy) -> Chosen {
         repository: copy.repository.clone(),
         snapshot: copy.snapshot.clone(),
         time: copy.time.unix_timestamp(),
+        bytes: copy.bytes,
         may_be_inconsistent: copy.may_be_inconsistent,
     }
 }
@@ -111,6 +114,7 @@ pub fn recorded(volume: &Volume) -> Option<Chosen> {
         repository,
         snapshot: last.snapshot.clone(),
         time: last.moment.unwrap_or(last.time),
+        bytes: last.bytes,
         may_be_inconsistent: last.doubt.is_some() || last.consistency == Consistency::None,
     })
 }

@@ -45,11 +45,11 @@ pub async fn publish(
 }
 
 fn objects(waiting: &[Waiting], cluster: &Cluster) -> BTreeMap<String, CSIStorageCapacity> {
-    // A class counts as replicated if one of its claims is. An ephemeral volume never is.
+    // An ephemeral volume is never replicated, and must not wait for what the other claims of its class lack.
     let mut classes: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
     for Waiting { class, wish, .. } in waiting {
         if let Ok((root, image)) = wish {
-            classes.entry(class.name()).or_insert((root, false)).1 |= image.is_replicated;
+            classes.entry(class.name()).or_insert((root, true)).1 &= image.is_replicated;
         }
     }
     let mut objects = BTreeMap::new();

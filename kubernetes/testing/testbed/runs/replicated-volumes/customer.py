@@ -1,5 +1,6 @@
 """A client of the database that commits without pause, and remembers what was acknowledged."""
 
+import itertools
 import socket
 import struct
 import threading
@@ -62,4 +63,4 @@ class Customer:
 
     def longest_pause(self, since: float) -> float:
         times = [since, *(at for at, _ in self.acknowledged if at > since)]
-        return max(later - earlier for earlier, later in zip(times, times[1:]))
+        return max(later - earlier for earlier, later in itertools.pairwise(times))

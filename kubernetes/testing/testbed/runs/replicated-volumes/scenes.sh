@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # cluster.sh sets the variables
+# shellcheck shell=bash disable=SC2016,SC2034,SC2154 # cluster.sh shares the variables, and hosts expand some
 # Sourced by `run`. Each scene has a namespace with the claim `data` and the Deployment `app`, and leaves the nodes as it found them.
 SCENES=(growth block guard comparison restore undelete reboot rollback wireguard memory speed move rebuild wordpress reset)
 patience=400
@@ -178,17 +178,24 @@ scene_wireguard() {
 }
 
 scene_memory() {
-  local count=8 before after i
+  local count=4 before after i
   deploy
+  k annotate pvc data rudder.io/backup=false >/dev/null
   used() { on "$home" "sync; echo 3 >/proc/sys/vm/drop_caches; awk '/^(MemFree|Cached|Buffers)/ {sum += \$2} END {print -sum}' /proc/meminfo"; }
+  # A backup takes much memory for a moment.
+  eventually prints 'excluded' rudder volume list
+  on "$home" 'systemctl restart rudder'
   before=$(used)
+  k rollout pause deploy/app >/dev/null
   for i in $(seq $count); do
-    k get pvc data -o json | jq ".metadata = {name: \"more-$i\"} | del(.spec.volumeName)" | k create -f - >/dev/null
+    k get pvc data -o json | jq ".metadata = {name: \"more-$i\", annotations: {\"rudder.io/backup\": \"false\"}} | del(.spec.volumeName)" |
+      k create -f - >/dev/null
     k patch deploy app --type json >/dev/null -p "[
       {op: add, path: /spec/template/spec/volumes/-, value: {name: more-$i, persistentVolumeClaim: {claimName: more-$i}}},
       {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: more-$i, mountPath: /more-$i}},
       {op: add, path: /spec/template/spec/nodeSelector, value: {kubernetes.io/hostname: $home}}]"
   done
+  k rollout resume deploy/app >/dev/null
   eventually app "test -d /more-$count"
   after=$(used)
   echo "memory: $(((after - before) / count)) KiB for each further volume in use"

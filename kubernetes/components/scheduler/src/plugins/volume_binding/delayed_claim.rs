@@ -12,6 +12,7 @@ use api_types::{
     storage::StorageClass,
 };
 use foldhash::fast::RandomState;
+use local_volume::image::Kind;
 use schema::{LabelSelector, Quantity};
 
 use super::Conflict;
@@ -94,6 +95,11 @@ impl<'a> DelayedClaim<'a> {
         let topologies = &self.class.allowed_topologies;
         if !self.has_provisioner() || !(topologies.is_empty() || topologies.iter().any(matches)) {
             return Err(Conflict::NoVolumeToBind);
+        }
+        // Rudder publishes the room only while a claim waits, and only that of nodes which can have its volume.
+        if Kind::of_provisioner(&self.class.provisioner).is_some() && self.capacities.is_some_and(Capacities::is_empty)
+        {
+            return Err(Conflict::NoRoomReported);
         }
         if self.capacities.is_some_and(|capacities| !capacities.have_room(self.size, node)) {
             return Err(Conflict::NotEnoughSpace);

@@ -46,6 +46,7 @@ enum Conflict {
     NodeAffinity,
     InUseElsewhere,
     NoVolumeToBind,
+    NoRoomReported,
     NotEnoughSpace,
 }
 
@@ -55,6 +56,7 @@ impl Conflict {
             Self::NodeAffinity => "node(s) didn't match PersistentVolume's node affinity",
             Self::InUseElsewhere => "node(s) did not have the pods that use a replicated volume",
             Self::NoVolumeToBind => "node(s) didn't find available persistent volumes to bind",
+            Self::NoRoomReported => "node(s) have not offered room for a new volume yet (see its claim's events)",
             Self::NotEnoughSpace => "node(s) did not have enough free storage",
         }
     }

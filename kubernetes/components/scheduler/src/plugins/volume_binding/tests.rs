@@ -124,3 +124,18 @@ fn the_pods_of_a_replicated_claim_share_a_node() {
     cache.set_pod(pod("first"), &"b".into());
     assert_eq!(reasons(&cache, &pod("second")), [Conflict::InUseElsewhere.reason(), ""]);
 }
+
+#[test]
+fn an_image_waits_for_the_room_of_the_nodes() {
+    let mut cache = cluster();
+    cache.storage.update_class(&added(json!({
+        "metadata": {"name": "disk"}, "provisioner": "rudder.io/disk", "volumeBindingMode": "WaitForFirstConsumer",
+    })));
+    cache.update_claim(&claim("disk", "ReadWriteOnce"));
+    assert_eq!(reasons(&cache, &pod("p")), [Conflict::NoRoomReported.reason(); 2]);
+    cache.storage.update_capacity(&added(json!({
+        "metadata": {"name": "b"}, "storageClassName": "disk", "capacity": "2Gi",
+        "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": "b"}},
+    })));
+    assert_eq!(reasons(&cache, &pod("p")), [Conflict::NotEnoughSpace.reason(), ""]);
+}
