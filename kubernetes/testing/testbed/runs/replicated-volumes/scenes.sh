@@ -31,7 +31,7 @@ deploy() {
   k apply -f - >/dev/null <<END
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: data}
+metadata: {name: data, annotations: {rudder.io/backup: "${backup:-true}"}}
 spec: {storageClassName: ${1:-replicated}, volumeMode: ${2:-Filesystem}, accessModes: [ReadWriteOnce], resources: {requests: {storage: ${3:-32Mi}}}}
 ---
 apiVersion: apps/v1
@@ -53,6 +53,13 @@ END
 grow() {
   k patch pvc data -p "{\"spec\": {\"resources\": {\"requests\": {\"storage\": \"$1\"}}}}" >/dev/null
   eventually is "$1" k get pvc data -o 'jsonpath={.status.capacity.storage}'
+}
+
+# backdate FIELD: lets the time since this moment of the volume's state pass. jq would round the stamps.
+backdate() {
+  local state
+  state=$(kubectl get pv "$(volume)" -o 'jsonpath={.metadata.annotations.rudder\.io/replicas}' | sed "s/\"$1\":[0-9]*/\"$1\":1/")
+  kubectl annotate --overwrite pv "$(volume)" "rudder.io/replicas=$state" >/dev/null
 }
 
 # Moves the pod to the idle copy.
@@ -101,13 +108,11 @@ scene_guard() {
 }
 
 scene_comparison() {
-  local path state
+  local path
   deploy
   path=$(image)
   on "$idle" "echo damage | dd of=$path bs=1M seek=30 conv=notrunc,fsync 2>/dev/null"
-  # jq would round the stamps.
-  state=$(kubectl get pv "$(volume)" -o 'jsonpath={.metadata.annotations.rudder\.io/replicas}' | sed 's/"comparedAt":[0-9]*/"comparedAt":1/')
-  kubectl annotate --overwrite pv "$(volume)" "rudder.io/replicas=$state" >/dev/null
+  backdate comparedAt
   eventually prints VolumeCopiesDiffered k get events
   eventually is 0 on "$idle" "dd if=$path bs=1M skip=30 count=1 iflag=direct 2>/dev/null | grep -ac damage || :"
   await_whole
@@ -178,13 +183,10 @@ scene_wireguard() {
 }
 
 scene_memory() {
-  local count=4 before after i
-  deploy
-  k annotate pvc data rudder.io/backup=false >/dev/null
-  used() { on "$home" "sync; echo 3 >/proc/sys/vm/drop_caches; awk '/^(MemFree|Cached|Buffers)/ {sum += \$2} END {print -sum}' /proc/meminfo"; }
+  local count=4 kinds='AnonPages|Slab|KernelStack|PageTables|VmallocUsed|Percpu' before after i
   # A backup takes much memory for a moment.
-  eventually prints 'excluded' rudder volume list
-  on "$home" 'systemctl restart rudder'
+  backup=false deploy
+  used() { on "$home" "sync; echo 3 >/proc/sys/vm/drop_caches; awk '/^($kinds):/ {sum += \$2} END {print sum}' /proc/meminfo"; }
   before=$(used)
   k rollout pause deploy/app >/dev/null
   for i in $(seq $count); do
@@ -244,9 +246,12 @@ scene_rebuild() {
   third=$(third_node) lost=$idle
   vm "${lost#h}" off
   eventually prints degraded rudder volume list
-  prints degraded rudder status || :
-  prints 'VolumeDegraded\|one current copy' rudder why -n "$scene" pvc/data || :
-  within 900 prints "$third" replicas '.copies[] | select(.isCurrent).node'
+  eventually is true replicas 'has("stalledSince")'
+  # Both exit with their findings.
+  grep 'is degraded' <(rudder status)
+  grep VolumeDegraded <(rudder why -n "$scene" pvc/data -o json)
+  backdate stalledSince
+  eventually prints "$third" replicas '.copies[] | select(.isCurrent).node'
   vm "${lost#h}" up
   eventually on "$lost" "! test -e $(image)"
   await_whole
