@@ -103,6 +103,8 @@ pub async fn a_raw_device_grows_while_a_pod_has_it(lab: Lab) {
     workloads::until(&client, &PODS, "raw", |pod| pod.text("/status/phase") == "Succeeded").await;
     workloads::until(&client, &PERSISTENT_VOLUME_CLAIMS, "raw", |raw| raw.text("/status/capacity/storage") == "32Mi")
         .await;
+    let raw = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "raw").await.unwrap();
+    assert_eq!(raw["status"]["allocatedResources"]["storage"], "32Mi");
     let volume = volume_of(&client, "raw").await;
     assert_eq!(server.must(&format!("dd if={VOLUMES}/{volume}/image bs=4 skip=5M count=1 status=none")), "far");
     until("the image is closed", async || !has_loop_device(&server, &volume)).await;

@@ -5,8 +5,8 @@ use api_client::Error;
 use api_types::{
     ApiObject as _,
     core::{
-        PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimConditionType,
-        PersistentVolumeClaimPhase,
+        ClaimResourceStatus, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+        PersistentVolumeClaimConditionType, PersistentVolumeClaimPhase,
     },
     meta::ConditionStatus,
 };
@@ -17,7 +17,6 @@ use super::Provisioner;
 use crate::{placement::Cluster, promises::nodes_of, rooms::Lack};
 
 const STORAGE: &str = "storage";
-const PENDING: PersistentVolumeClaimConditionType = PersistentVolumeClaimConditionType::FileSystemResizePending;
 
 fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     claim.spec.resources.requests.amount(STORAGE)
@@ -25,7 +24,8 @@ fn requested(claim: &PersistentVolumeClaim) -> Quantity {
 
 pub fn is_due(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let capacity = volume.spec.capacity.amount(STORAGE);
-    let is_unannounced = claim.status.capacity.amount(STORAGE) < capacity && !claim.status.conditions.is_true(PENDING);
+    let is_unannounced =
+        claim.status.capacity.amount(STORAGE).max(claim.status.allocated_resources.amount(STORAGE)) < capacity;
     claim.status.phase == PersistentVolumeClaimPhase::Bound
         && volume.spec.claim_ref.as_ref().is_some_and(|reference| reference.uid == claim.uid())
         && (requested(claim) > capacity || is_unannounced)
@@ -42,8 +42,9 @@ impl Provisioner {
     ) -> Result<Option<String>, Error> {
         let Some((present, root)) = state::image(volume).zip(state::root(volume)) else { return Ok(None) };
         let request = requested(claim);
-        if request <= volume.spec.capacity.amount(STORAGE) {
-            return self.announce_pending(claim).await.map(|()| None);
+        let capacity = volume.spec.capacity.amount(STORAGE);
+        if request <= capacity {
+            return self.announce_pending(claim, capacity).await.map(|()| None);
         }
         let more = image::bytes_for(request.value()) - present.bytes;
         for node in nodes_of(volume) {
@@ -69,10 +70,12 @@ impl Provisioner {
         Ok(Some(updated.resource_version().to_owned()))
     }
 
-    async fn announce_pending(&self, claim: &PersistentVolumeClaim) -> Result<(), Error> {
+    async fn announce_pending(&self, claim: &PersistentVolumeClaim, capacity: Quantity) -> Result<(), Error> {
         let mut pending = claim.clone();
+        pending.status.allocated_resources.insert(STORAGE, capacity);
+        pending.status.allocated_resource_statuses.insert(STORAGE, ClaimResourceStatus::NodeResizePending);
         pending.status.conditions.set(PersistentVolumeClaimCondition {
-            type_: PENDING,
+            type_: PersistentVolumeClaimConditionType::FileSystemResizePending,
             status: ConditionStatus::True,
             last_transition_time: Some(schema::time::now().into()),
             message: "The volume grows while a pod has it.".into(),

@@ -1,7 +1,7 @@
 # What the specs for external storage drivers may expect of a storage class. CLASS is replaced with its name.
 StorageClass: {FromExistingClassName: CLASS}
 DriverInfo:
-  Name: rudder.io/CLASS
+  Name: CLASS.rudder.io
   SupportedSizeRange: {Min: 64Mi}
   SupportedFsType: {ext4: {}}
   SupportedMountOption: {nodiratime: {}}
@@ -19,4 +19,5 @@ DriverInfo:
     onlineExpansion: true
     offlineExpansion: true
     readWriteOncePod: true
-    capacity: true
+    # Rudder publishes the room of a class only while a claim waits, which its spec does not expect.
+    capacity: false

@@ -33,7 +33,7 @@ pub async fn follow_claim(host: Arc<Host>, pod: Pod, name: String, persistent: P
         name: &name,
         volume: &persistent.name,
         read_only: persistent.never_written,
-        has_resizer: false,
+        has_resizer: persistent.image.is_some(),
     };
     let mut expansion = Expansion::default();
     // An earlier generation may be smaller than the claim's status says.
