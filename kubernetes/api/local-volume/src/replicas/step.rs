@@ -49,7 +49,11 @@ impl Situation<'_> {
     /// would not send those again. Such a copy therefore has itself marked as outdated first, and then waits for the
     /// home's report, which comes only after the home has resumed and has marked those writes for the resync.
     pub fn may_connect(&self) -> bool {
-        let has_reported = self.replicas.on(self.home).is_some_and(|home| home.status.is_some());
+        let has_reported = self.replicas.beside(self.node).is_some_and(|other| other.status.is_some());
+        if !self.replicas.is_confirmed() {
+            // After a rollback, a suspended primary gives up its device before it reports.
+            return has_reported || self.device.link != Link::StandAlone;
+        }
         !self.defers_to_home() || (self.device.disk != DiskState::UpToDate && has_reported)
     }
 
@@ -95,6 +99,8 @@ impl Situation<'_> {
             Step::Ask(Request::Outdate)
         } else if !device.is_primary && self.demand > Demand::None {
             self.acquire(own, is_whole)
+        } else if is_home && is_whole && self.may_lose_handshake() {
+            Step::Ask(Request::GoAlone)
         } else if !is_home || device.is_peer_primary || !is_healthy {
             Step::Rest
         } else if device.differing_bytes > 0 {
@@ -105,6 +111,15 @@ impl Situation<'_> {
         } else {
             Step::Rest
         }
+    }
+
+    /// Whether DRBD has yet to learn that the other copy is outdated. If that one has crashed as a primary, it would be
+    /// the source of the resync, and the only current copy would be inconsistent meanwhile.
+    fn may_lose_handshake(&self) -> bool {
+        let device = self.device;
+        let is_outdated = |other: &Replica| !other.is_current && other.member.stamp.is_some();
+        let is_idle = !device.is_primary && !device.link.is_connected();
+        is_idle && device.peer_disk == DiskState::Unknown && self.replicas.beside(self.node).is_some_and(is_outdated)
     }
 
     fn is_superseded(&self, own: &Replica) -> bool {

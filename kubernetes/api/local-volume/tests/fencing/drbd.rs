@@ -61,6 +61,9 @@ impl Copy {
             self.ids.push(id);
             self.has_bitmap = true;
         }
+        if !self.device.is_primary {
+            self.device.peer_disk = DiskState::Outdated;
+        }
         self.device.is_primary = true;
         self.device.is_suspended = false;
     }
