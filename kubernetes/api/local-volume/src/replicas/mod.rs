@@ -81,6 +81,8 @@ pub struct Status {
     pub link: Link,
     /// Whether it is primary, and can serve I/O.
     pub is_writing: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
     pub has_pods: bool,
     pub bytes: u64,
     /// How far a resync is.
@@ -127,6 +129,7 @@ impl Status {
             peer_disk: device.peer_disk,
             link: device.link,
             is_writing: device.is_primary && !device.is_suspended && has_data,
+            is_suspended: device.is_suspended,
             has_pods: demand == Demand::Pods,
             bytes: device.bytes,
             percent: u8::try_from(done - done % PROGRESS_STEP).ok().filter(|_| device.link == Link::Syncing),

@@ -49,12 +49,12 @@ impl Situation<'_> {
     /// would not send those again. Such a copy therefore has itself marked as outdated first, and then waits for the
     /// home's report, which comes only after the home has resumed and has marked those writes for the resync.
     pub fn may_connect(&self) -> bool {
-        let has_reported = self.replicas.beside(self.node).is_some_and(|other| other.status.is_some());
+        let other = self.replicas.beside(self.node).and_then(|other| other.status.as_ref());
         if !self.replicas.is_confirmed() {
-            // After a rollback, a suspended primary gives up its device before it reports.
-            return has_reported || self.device.link != Link::StandAlone;
+            // After a rollback, a suspended primary must first have given up its device.
+            return other.is_some_and(|other| !other.is_suspended) || self.device.link != Link::StandAlone;
         }
-        !self.defers_to_home() || (self.device.disk != DiskState::UpToDate && has_reported)
+        !self.defers_to_home() || (self.device.disk != DiskState::UpToDate && other.is_some())
     }
 
     /// After a boot, a copy is a secondary that does not look for its peer yet.
@@ -67,6 +67,8 @@ impl Situation<'_> {
         let Some(own) = self.replicas.on(self.node) else { return Step::Rest };
         let is_reported = own.status.as_ref() == Some(status);
         match self.act(own) {
+            // The copies may have been confirmed meanwhile. The answer to a report says so, or the report prevents it.
+            Step::Abandon if self.node == self.home && !is_reported => Step::Ask(Request::Report(status.clone())),
             // A node that no server hears must still end its pods, and let go of the volume.
             step @ (Step::Abandon | Step::Demote) => step,
             // I/O waits for this.

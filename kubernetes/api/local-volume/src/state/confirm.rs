@@ -72,6 +72,10 @@ impl Volume {
             // Without any copy, the volume goes on like any other whose data is gone.
             _ => Vec::from_iter(made.iter().min_by_key(|copy| matches!(answer(copy.node()), Answer::Lost))),
         };
+        // Unlike the home, a secondary is not trusted after a power cut.
+        if let Some(writer) = kept.iter().find(|copy| copy.reports(|status| status.is_writing)) {
+            self.home.node = writer.node().to_owned();
+        }
         let members = kept.into_iter().map(|copy| copy.member.clone()).collect();
         self.adopt(Membership { epoch: self.replicas.epoch + EPOCH_GAP, members });
         self.replicas.copies.iter_mut().for_each(|copy| copy.is_current = true);
