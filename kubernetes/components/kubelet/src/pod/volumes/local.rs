@@ -46,6 +46,7 @@ pub async fn follow_claim(host: Arc<Host>, pod: Pod, name: String, persistent: P
         if let Err(error) = expand(&host, &mut expansion, &claim, &persistent, path.clone()).await {
             debug!(%error, volume = claim.volume, "cannot check for a pending expansion");
         }
+        // Poll, because a node may not watch claims.
         tokio::time::sleep(if persistent.image.is_some() { IMAGE_CHECK_PERIOD } else { CHECK_PERIOD }).await;
     }
 }
