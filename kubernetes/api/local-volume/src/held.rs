@@ -56,6 +56,9 @@ pub struct Held {
 pub struct Membership {
     pub epoch: u64,
     pub members: Vec<Member>,
+    /// The node whose copy is not current in this epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ pub enum Concern<'a> {
     #[error("recovering: {0}")]
     Unconfirmed(String),
     #[error("waiting: {0}")]
-    Waiting(&'a str),
+    Waiting(String),
     #[error("degraded: {0}")]
     Degraded(String),
     #[error("not bound")]
@@ -65,7 +65,7 @@ pub fn check<'a>(
     let refuse = |concern: Option<Concern<'a>>| concern.map_or(Ok(()), Err);
     refuse(volume.transfer.as_ref().map(|_| Concern::Transfer))?;
     refuse(volume.generations.check.as_ref().and_then(|_| volume.hold()).map(Concern::Unconfirmed))?;
-    refuse(volume.generations.problem.as_deref().map(Concern::Waiting))?;
+    refuse(volume.obstacle(|node| cluster.working_node(node).is_ok()).map(Concern::Waiting))?;
     refuse((!volume.is_bound).then_some(Concern::NotBound))?;
     cluster.working_node(&volume.home.node).map_err(Concern::Node)?;
     refuse(volume.degradation(|node| cluster.working_node(node).is_ok()).map(Concern::Degraded))?;

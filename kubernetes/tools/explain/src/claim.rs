@@ -61,7 +61,7 @@ async fn bound(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Vec<Fi
     let mut findings = stranded::findings(reader, &stored).await;
     // Nobody wants the data of a deleted claim back.
     findings.retain(|finding| finding.reason != stranded::STRANDED || !claim.is_deleted());
-    findings.extend(without_data(&stored, claim));
+    findings.extend(without_data(reader, &stored, claim).await);
     findings
 }
 
@@ -86,9 +86,15 @@ pub async fn degraded(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
     Some(Finding::new("VolumeDegraded", cause, next))
 }
 
-/// A local-path volume with which no pod can start, since its data is missing or has diverged.
-fn without_data(stored: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Finding> {
-    let problem = local_volume::state::Volume::read(stored).ok()?.generations.problem?;
+/// A volume with which no pod can start, since its data is missing, has diverged, or may be newer elsewhere.
+async fn without_data(
+    reader: &mut Reader<'_>,
+    stored: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<Finding> {
+    let volume = local_volume::state::Volume::read(stored).ok()?;
+    let overview = if volume.is_replicated() { overview::read(reader).await } else { None };
+    let problem = volume.obstacle(|node| overview.as_ref().is_none_or(|overview| overview.is_ready(node)))?;
     let cause = format!("No pod can start with the claim {}: {problem}.", claim.name());
     Some(Finding::new("ClaimWaitsForData", cause, "Run that on a server. `rudder volume list` shows all generations."))
 }

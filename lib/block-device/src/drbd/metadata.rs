@@ -107,6 +107,16 @@ pub fn disk_state(path: &Path) -> io::Result<DiskState> {
     }
 }
 
+/// Whether the peer was away and known to be outdated when the metadata was last written. No resource may use it.
+pub fn was_ahead(path: &Path) -> io::Result<bool> {
+    let printed = run(&mut drbdmeta(path, "get-gi"))?;
+    match printed.split(':').collect::<Vec<_>>()[..] {
+        // Four ids come first, and the flags consistent, up to date and primary.
+        [_, _, _, _, _, _, _, connected, _full_sync, peer_outdated, ..] => Ok(connected == "0" && peer_outdated == "1"),
+        _ => Err(io::Error::other(format!("drbdmeta has printed {printed:?} for {}", path.display()))),
+    }
+}
+
 /// Marks what may have been in flight at a crash as differing. DRBD refuses the metadata until this is done.
 pub(super) fn apply_activity_log(path: &Path) -> io::Result<()> {
     run(&mut drbdmeta(path, "apply-al")).map(drop)

@@ -6,7 +6,10 @@
 //!   which only a current home can ask for.
 //! - The home changes only to a current copy. Both are conditional writes to one object, so only one of them succeeds.
 //! - Only the home says that the other copy has caught up, since only it can have leave to go on alone.
-//! - A secondary that has been restarted may lack its last writes, so it is not current until it has met the home.
+//! - A secondary acknowledges writes before it has flushed them. After a restart it is not current until it has met the
+//!   home, and if that interrupts a resync, until it has been compared.
+//! - If a disk fails, DRBD goes on with the other one without asking. So after a restart a copy is *unverified*
+//!   until it has met the other one, unless that one cannot have taken its place.
 //! - Each decision has a new *epoch*. A request names the epoch that its node knew before it looked at its device, so
 //!   a late one has no effect.
 //!
@@ -41,6 +44,14 @@ pub struct Replicas {
     /// Whether the home's metadata still marks all that differs from an empty image, so that only this must be copied.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_zeros: bool,
+    /// Whether the only current copy has stood alone since the other one was current.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_alone: bool,
+    #[serde(skip_serializing_if = "Repair::is_none")]
+    pub repair: Repair,
+    /// Until the copies are confirmed, the node whose copy was outdated last. Its repair may have been interrupted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_outdated: Option<String>,
     /// Since when the second copy is away or makes no progress, in seconds since the epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_since: Option<i64>,
@@ -59,9 +70,24 @@ pub struct Replica {
     #[serde(flatten)]
     pub member: Member,
     pub is_current: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unverified: bool,
     /// What its node has reported in this epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
+}
+
+/// How far the outdated copy is on its way back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Repair {
+    /// It has not reported yet, so the copies must not connect.
+    #[default]
+    None,
+    /// It may have blocks of a resync that it has not flushed.
+    Begun,
+    /// It has been restarted since, and may have lost blocks that DRBD counts as copied.
+    Interrupted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -108,6 +134,11 @@ pub enum Request {
         stamp: Stamp,
         is_original: bool,
     },
+    /// The node is about to attach its copy, as after a boot. `was_ahead` says that by DRBD's metadata, the other
+    /// copy was away and outdated.
+    Attach {
+        was_ahead: bool,
+    },
     /// A pod wants the volume on this node.
     BecomeHome,
     /// Leave to acknowledge writes without the other copy.
@@ -118,6 +149,12 @@ pub enum Request {
     Removed(Stamp),
     /// The node has recorded a later epoch, so the store has been rolled back.
     IsBehind,
+}
+
+impl Repair {
+    fn is_none(&self) -> bool {
+        *self == Self::None
+    }
 }
 
 impl Status {
@@ -145,6 +182,13 @@ impl Status {
             && self.disk == DiskState::UpToDate
             && self.peer_disk == DiskState::UpToDate
     }
+
+    /// Whether DRBD has found that the other copy has nothing newer.
+    pub(crate) fn has_met_peer(&self) -> bool {
+        let has_peer = self.link.is_connected() && !matches!(self.peer_disk, DiskState::Diskless | DiskState::Unknown);
+        // A primary has not been restarted since it was promoted.
+        self.disk == DiskState::UpToDate && (has_peer || self.is_writing || self.is_suspended)
+    }
 }
 
 impl Replica {
@@ -157,6 +201,11 @@ impl Replica {
         &self.member.node
     }
 
+    /// Whether it may go on without the other copy.
+    pub fn is_trusted(&self) -> bool {
+        self.is_current && !self.is_unverified
+    }
+
     /// Whether it has reported a status for which `test` holds.
     pub fn reports(&self, test: impl FnOnce(&Status) -> bool) -> bool {
         self.status.as_ref().is_some_and(test)
@@ -165,7 +214,7 @@ impl Replica {
 
 impl From<Member> for Replica {
     fn from(member: Member) -> Self {
-        Self { member, is_current: false, status: None }
+        Self { member, is_current: false, is_unverified: false, status: None }
     }
 }
 
@@ -181,6 +230,11 @@ impl Replicas {
 
     pub fn is_current_on(&self, node: &str) -> bool {
         self.on(node).is_some_and(|copy| copy.is_current)
+    }
+
+    /// Whether this node's copy is current, but waits to meet the other one.
+    pub fn is_unverified_on(&self, node: &str) -> bool {
+        self.on(node).is_some_and(|copy| copy.is_current && copy.is_unverified)
     }
 
     /// False from a rollback until the nodes have said which copy is the newest. Nothing is decided meanwhile.
@@ -213,7 +267,10 @@ impl Replicas {
 
     /// What a node records on its disk before it acts on this epoch.
     pub fn membership(&self) -> Membership {
-        Membership { epoch: self.epoch, members: self.copies.iter().map(|copy| copy.member.clone()).collect() }
+        let members = self.copies.iter().map(|copy| copy.member.clone()).collect();
+        let outdated = self.copies.iter().find(|copy| !copy.is_current).map(|copy| copy.node().to_owned());
+        let outdated = if self.is_confirmed() { outdated } else { self.last_outdated.clone() };
+        Membership { epoch: self.epoch, members, outdated }
     }
 
     /// Begins a new epoch. Each node then reports again, from a fresh look at its device.

@@ -1,6 +1,6 @@
 //! What a node does next with the device of its copy. It does no I/O.
 
-use super::{Device, DiskState, Link, Replica, Replicas, Request, Status};
+use super::{Device, DiskState, Link, Repair, Replica, Replicas, Request, Status};
 
 /// Who wants the volume on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,9 +38,10 @@ impl Situation<'_> {
     /// Whether the device must stay without a disk and a peer until its users are gone.
     pub fn is_abandoned(&self) -> bool {
         let device = self.device;
-        let is_stuck = device.is_suspended || (device.disk == DiskState::Diskless && !device.link.is_connected());
+        let has_no_data = device.disk == DiskState::Diskless && !device.link.is_connected();
         // After a rollback the copies must connect, and a primary refuses a peer with newer data.
-        device.is_primary && is_stuck && (self.node != self.home || !self.replicas.is_confirmed())
+        let is_fenced = device.is_suspended && (self.node != self.home || !self.replicas.is_confirmed());
+        device.is_primary && (has_no_data || is_fenced)
     }
 
     /// Whether a device without a peer may look for the other copy.
@@ -50,17 +51,29 @@ impl Situation<'_> {
     /// home's report, which comes only after the home has resumed and has marked those writes for the resync.
     pub fn may_connect(&self) -> bool {
         let other = self.replicas.beside(self.node).and_then(|other| other.status.as_ref());
-        if !self.replicas.is_confirmed() {
-            // After a rollback, a suspended primary must first have given up its device.
-            return other.is_some_and(|other| !other.is_suspended) || self.device.link != Link::StandAlone;
+        if self.device.link != Link::StandAlone {
+            true
+        } else if self.replicas.current_count() == 1 && self.replicas.repair == Repair::None {
+            false
+        } else if self.defers_to_home() {
+            self.device.disk != DiskState::UpToDate && other.is_some()
+        } else if self.replicas.is_unverified_on(self.node) || !self.replicas.is_confirmed() {
+            // The other may be a suspended primary, which must first have given up its device.
+            other.is_some_and(|other| !other.is_suspended)
+        } else {
+            true
         }
-        !self.defers_to_home() || (self.device.disk != DiskState::UpToDate && other.is_some())
     }
 
     /// After a boot, a copy is a secondary that does not look for its peer yet.
     fn defers_to_home(&self) -> bool {
         let is_fresh = !self.device.is_primary && self.device.link == Link::StandAlone;
         is_fresh && self.node != self.home && self.replicas.is_current_on(self.home)
+    }
+
+    /// Whether the image must be flushed before a promotion, and before a request, which may make this copy current.
+    pub fn must_flush(&self) -> bool {
+        !self.device.is_primary && self.device.disk == DiskState::UpToDate
     }
 
     pub fn next(&self, status: &Status) -> Step {
@@ -81,12 +94,10 @@ impl Situation<'_> {
     fn act(&self, own: &Replica) -> Step {
         let device = self.device;
         let is_home = self.node == self.home;
-        let is_whole = own.is_current && device.disk == DiskState::UpToDate;
+        let is_whole = own.is_trusted() && device.disk == DiskState::UpToDate;
         let is_connected = device.link.is_connected();
-        let is_healthy = is_whole
-            && self.replicas.current_count() == 2
-            && device.link == Link::Established
-            && device.peer_disk == DiskState::UpToDate;
+        let is_paired = is_whole && device.link == Link::Established && device.peer_disk == DiskState::UpToDate;
+        let is_comparison_due = self.is_comparison_due && self.replicas.current_count() == 2;
         if device.is_primary && self.demand == Demand::None && !device.is_suspended {
             Step::Demote
         } else if self.is_abandoned() && device.is_suspended {
@@ -103,12 +114,12 @@ impl Situation<'_> {
             self.acquire(own, is_whole)
         } else if is_home && is_whole && self.may_lose_handshake() {
             Step::Ask(Request::GoAlone)
-        } else if !is_home || device.is_peer_primary || !is_healthy {
+        } else if !is_home || device.is_peer_primary || !is_paired {
             Step::Rest
-        } else if device.differing_bytes > 0 {
+        } else if device.differing_bytes > 0 || self.has_peer_marks() {
             // DRBD copies what a comparison has marked only at a resync, from the copy that has gone on alone.
             Step::Ask(Request::GoAlone)
-        } else if self.is_comparison_due {
+        } else if is_comparison_due || self.replicas.repair == Repair::Interrupted {
             Step::Compare
         } else {
             Step::Rest
@@ -122,6 +133,10 @@ impl Situation<'_> {
         let is_outdated = |other: &Replica| !other.is_current && other.member.stamp.is_some();
         let is_idle = !device.is_primary && !device.link.is_connected();
         is_idle && device.peer_disk == DiskState::Unknown && self.replicas.beside(self.node).is_some_and(is_outdated)
+    }
+
+    fn has_peer_marks(&self) -> bool {
+        self.replicas.beside(self.node).is_some_and(|other| other.reports(|status| status.differing_bytes > 0))
     }
 
     fn is_superseded(&self, own: &Replica) -> bool {
@@ -151,6 +166,9 @@ impl Situation<'_> {
             }
             disk if disk != DiskState::UpToDate || !own.is_current => {
                 format!("this node's copy is outdated, and waits for that on node {other}")
+            }
+            _ if own.is_unverified => {
+                format!("this node's copy has been restarted, and waits for that on node {other}, which may be newer")
             }
             _ => format!("the volume is in use on node {other}"),
         }

@@ -5,9 +5,9 @@
 
 use super::{Place, Volume};
 use crate::{
-    held::{Held, Membership},
+    held::{Held, Member, Membership},
     printable,
-    replicas::{Replica, Status},
+    replicas::{Repair, Replica, Status},
 };
 
 /// Keeps the epochs that follow a rollback apart from those that a silent node may have seen before it.
@@ -24,9 +24,12 @@ pub enum Answer<'a> {
 impl Volume {
     pub(super) fn doubt_replicas(&mut self) {
         let replicas = &mut self.replicas;
+        replicas.last_outdated = replicas.membership().outdated;
         replicas.copies = replicas.copies.drain(..).map(|copy| Replica::from(copy.member)).collect();
         replicas.dropped.clear();
         replicas.accepts_zeros = false;
+        replicas.is_alone = false;
+        replicas.repair = Repair::None;
         replicas.stalled_since = None;
     }
 
@@ -72,13 +75,24 @@ impl Volume {
             // Without any copy, the volume goes on like any other whose data is gone.
             _ => Vec::from_iter(made.iter().min_by_key(|copy| matches!(answer(copy.node()), Answer::Lost))),
         };
+        let is_pair = kept.len() == 2;
+        let is_kept = |node: &String| is_pair && kept.iter().any(|copy| copy.node() == node);
+        let outdated = self.replicas.last_outdated.clone().filter(is_kept);
         // Unlike the home, a secondary is not trusted after a power cut.
         if let Some(writer) = kept.iter().find(|copy| copy.reports(|status| status.is_writing)) {
             self.home.node = writer.node().to_owned();
         }
         let members = kept.into_iter().map(|copy| copy.member.clone()).collect();
-        self.adopt(Membership { epoch: self.replicas.epoch + EPOCH_GAP, members });
-        self.replicas.copies.iter_mut().for_each(|copy| copy.is_current = true);
+        self.adopt(Membership { epoch: self.replicas.epoch + EPOCH_GAP, members, outdated: outdated.clone() });
+        let replicas = &mut self.replicas;
+        for copy in &mut replicas.copies {
+            copy.is_current = Some(copy.node()) != outdated.as_deref();
+            // It may have been restarted since its report.
+            copy.is_unverified = is_pair;
+        }
+        if replicas.last_outdated.take().is_some() {
+            replicas.repair = Repair::Interrupted;
+        }
         Ok(())
     }
 
@@ -96,15 +110,18 @@ impl Volume {
 
     fn adopt(&mut self, membership: Membership) {
         let members = membership.members;
-        let home = members.iter().min_by_key(|member| (member.stamp.is_none(), member.node != self.home.node));
+        let is_outdated = |member: &Member| Some(&member.node) == membership.outdated.as_ref();
+        let rank = |member: &&Member| (member.stamp.is_none(), is_outdated(member), member.node != self.home.node);
+        let home = members.iter().min_by_key(rank);
         if let Some(home) = home {
             self.home = Place { node: printable(&home.node), hostname: printable(&home.hostname) };
         }
         self.replicas.epoch = membership.epoch;
+        self.replicas.last_outdated = membership.outdated.as_deref().map(printable);
         self.replicas.copies = members.into_iter().map(Replica::from).collect();
     }
 
-    fn explain_half(&self, present: &str, absent: &str) -> String {
+    pub(super) fn explain_half(&self, present: &str, absent: &str) -> String {
         format!(
             "the copy on node {absent} may be newer than that on node {present}: bring it back, or go on without it \
              with `rudder volume choose {} {} --node {present}`",

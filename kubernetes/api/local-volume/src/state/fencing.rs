@@ -4,7 +4,7 @@ use super::{Check, Place, Volume, token};
 use crate::{
     held::Stamp,
     printable,
-    replicas::{DiskState, Dropped, Link, Replica, Request, Status},
+    replicas::{DiskState, Dropped, Link, Repair, Replica, Request, Status},
 };
 
 impl Volume {
@@ -33,8 +33,9 @@ impl Volume {
                 self.copy_on(node).member.stamp = Some(*stamp);
                 self.replicas.decide();
             }
-            Request::BecomeHome if own.is_current && self.may_change_home() => self.change_home(&own),
-            Request::GoAlone if is_home && own.is_current => {
+            Request::Attach { was_ahead } => self.note_restart(&own, *was_ahead),
+            Request::BecomeHome if own.is_trusted() && self.may_change_home() => self.change_home(&own),
+            Request::GoAlone if is_home && own.is_trusted() => {
                 self.replicas.copies.iter_mut().for_each(|copy| copy.is_current = copy.node() == node);
                 self.replicas.decide();
             }
@@ -54,6 +55,22 @@ impl Volume {
         self.replicas.copies.iter_mut().find(|copy| copy.node() == node).expect("the node has a copy")
     }
 
+    fn note_restart(&mut self, own: &Replica, was_ahead: bool) {
+        let replicas = &mut self.replicas;
+        if !replicas.is_confirmed() {
+            return;
+        }
+        // The new epoch voids the reports from before the restart.
+        replicas.decide();
+        let has_peer = replicas.beside(own.node()).is_some_and(|other| other.member.stamp.is_some());
+        let was_alone = if replicas.repair == Repair::None { replicas.is_alone } else { was_ahead };
+        if own.is_current && has_peer && !was_alone {
+            self.copy_on(own.node()).is_unverified = true;
+        } else if !own.is_current && replicas.repair == Repair::Begun {
+            replicas.repair = Repair::Interrupted;
+        }
+    }
+
     fn note(&mut self, node: &str, status: &Status, now: i64) {
         let is_home = node == self.home.node;
         let replicas = &mut self.replicas;
@@ -61,19 +78,39 @@ impl Volume {
         if is_home && was_comparing && status.link == Link::Established {
             replicas.compared_at = now;
             replicas.differed = status.differing_bytes;
+            if replicas.repair == Repair::Interrupted {
+                replicas.repair = Repair::Begun;
+            }
         }
+        let status = Status { error: status.error.as_deref().map(printable), ..status.clone() };
+        let own = self.copy_on(node);
+        own.is_unverified &= !status.has_met_peer();
+        own.status = Some(status.clone());
+        let replicas = &mut self.replicas;
         // DRBD goes on without asking if a disk fails, or if the peer has marked itself as outdated.
         let has_left_peer = (status.link.is_connected() || status.is_writing)
             && !matches!(status.peer_disk, DiskState::UpToDate | DiskState::Unknown);
         let is_whole = status.disk == DiskState::UpToDate;
-        let is_complete = replicas.copies.iter().filter(|copy| copy.member.stamp.is_some()).count() == 2;
+        let is_target = status.link == Link::Syncing && status.disk == DiskState::Inconsistent;
+        // A secondary flushes before it reports, and a home with leave to go on alone does not report this.
+        let is_equal = |copy: &Replica| copy.reports(|status| status.is_in_sync() && status.differing_bytes == 0);
+        let is_repaired = replicas.repair != Repair::Interrupted
+            && replicas.copies.iter().filter(|copy| copy.member.stamp.is_some() && is_equal(copy)).count() == 2;
         match replicas.current_count() {
             2 if !is_whole || has_left_peer => {
                 replicas.copies.iter_mut().for_each(|copy| copy.is_current = (copy.node() == node) == is_whole);
                 replicas.decide();
             }
-            1 if is_home && is_complete && status.is_in_sync() => {
+            // DRBD has found the other copy to be the newer one.
+            1 if is_target && status.peer_disk == DiskState::UpToDate && replicas.is_current_on(node) => {
+                replicas.copies.iter_mut().for_each(|copy| copy.is_current = copy.node() != node);
+                replicas.is_alone = false;
+                replicas.decide();
+            }
+            1 if is_repaired => {
                 replicas.copies.iter_mut().for_each(|copy| copy.is_current = true);
+                replicas.is_alone = false;
+                replicas.repair = Repair::None;
                 replicas.accepts_zeros = false;
                 if replicas.compared_at == 0 {
                     replicas.compared_at = now;
@@ -82,7 +119,17 @@ impl Volume {
             }
             _ => {}
         }
-        self.copy_on(node).status = Some(Status { error: status.error.as_deref().map(printable), ..status.clone() });
+        let own = self.copy_on(node);
+        let is_alone = own.is_trusted() && is_whole && status.link == Link::StandAlone;
+        let has_disk = status.disk != DiskState::Diskless;
+        own.status = Some(status);
+        let replicas = &mut self.replicas;
+        if replicas.current_count() == 1 {
+            replicas.is_alone |= is_alone;
+            if has_disk && !replicas.is_current_on(node) && replicas.repair == Repair::None {
+                replicas.repair = Repair::Begun;
+            }
+        }
     }
 
     /// The steps of a transfer that has stopped the pods, or needs none stopped, belong to one node.
@@ -120,6 +167,8 @@ impl Volume {
             replicas.accepts_zeros = false;
         }
         replicas.copies.extend(successor.map(|place| Replica::new(&place.node, &place.hostname)));
+        replicas.is_alone = true;
+        replicas.repair = Repair::None;
         replicas.stalled_since = None;
         replicas.obstacle = None;
         replicas.decide();
@@ -141,7 +190,7 @@ impl Volume {
     pub fn start_replicas(&mut self, former: &str, is_copied: bool) {
         let home = &self.home;
         let replicas = &mut self.replicas;
-        let is_spare = is_copied || (former == home.node && replicas.is_current_on(former));
+        let is_spare = is_copied || (former == home.node && replicas.on(former).is_some_and(Replica::is_trusted));
         for copy in std::mem::take(&mut replicas.copies) {
             let member = copy.member;
             let stamp = member.stamp.filter(|_| member.node != former && member.node != home.node);
@@ -150,6 +199,9 @@ impl Volume {
         replicas.dropped.retain(|dropped| dropped.node != home.node);
         replicas.copies.push(Replica { is_current: true, ..Replica::new(&home.node, &home.hostname) });
         replicas.accepts_zeros = false;
+        replicas.is_alone = true;
+        replicas.repair = Repair::None;
+        replicas.last_outdated = None;
         replicas.stalled_since = None;
         replicas.compared_at = 0;
         replicas.decide();
@@ -158,6 +210,25 @@ impl Volume {
     /// Whether this directory on the home is its current copy.
     pub fn is_current_copy(&self, stamp: Stamp) -> bool {
         self.replicas.on(&self.home.node).is_some_and(|own| own.is_current && own.member.stamp == Some(stamp))
+    }
+
+    /// Why no pod can start until a person acts, and the way out.
+    pub fn obstacle(&self, is_ready: impl Fn(&str) -> bool) -> Option<String> {
+        self.generations.problem.clone().or_else(|| self.missed_copy(is_ready))
+    }
+
+    fn missed_copy(&self, is_ready: impl Fn(&str) -> bool) -> Option<String> {
+        let current = self.replicas.copies.iter().find(|copy| copy.is_current && copy.is_unverified)?;
+        let other = self.replicas.beside(current.node())?;
+        // Two working copies meet within seconds.
+        let (present, absent) = [(current, other), (other, current)].into_iter().find(|(present, absent)| {
+            let has_failed = |status: &Status| status.disk == DiskState::Diskless;
+            is_ready(present.node())
+                && !present.is_trusted()
+                && present.reports(|status| matches!(status.disk, DiskState::UpToDate | DiskState::Outdated))
+                && (!is_ready(absent.node()) || absent.reports(has_failed))
+        })?;
+        Some(self.explain_half(present.node(), absent.node()))
     }
 
     /// What is missing for two current copies on ready nodes, and how far the repair is.
@@ -177,6 +248,7 @@ impl Volume {
             (Some(percent), _) => format!("is being repaired, {percent}% done"),
             (_, Some((node, error))) => format!("cannot follow (node {node}: {error})"),
             _ if other.member.stamp.is_none() => "is being created".into(),
+            _ if !other.is_current && best.reports(Status::is_in_sync) => "is being checked".into(),
             // Without a writer, neither of two copies that have lost each other becomes outdated.
             _ if other.is_current && !best.reports(|status| !status.link.is_connected()) => return None,
             _ => format!("is not connected to that on node {}, on TCP port {}", best.node(), replicas.port),

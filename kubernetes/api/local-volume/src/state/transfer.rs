@@ -167,7 +167,9 @@ impl Volume {
         }
         self.point_to(transfer.generation, transfer.to);
         let is_same_image = matches!(transfer.source, Source::Existing(chosen) if self.is_current_copy(chosen.stamp));
-        if self.is_replicated() && !is_same_image {
+        // A person who chooses an unverified copy gives up the other one.
+        let ends_doubt = !transfer.is_automatic && self.replicas.is_unverified_on(&self.home.node);
+        if self.is_replicated() && (!is_same_image || ends_doubt) {
             self.start_replicas(&former.node, is_copied);
         }
         self.generations.check = None;

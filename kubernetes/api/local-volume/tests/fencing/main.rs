@@ -1,5 +1,6 @@
-//! A replicated volume through power cuts, partitions, late requests, wrong failovers, rebuilds and rollbacks. The store's
-//! decisions and the nodes' steps are the product's, and DRBD is a model. `RUDDER_TEST_SEEDS=COUNT` runs more histories.
+//! A replicated volume through power cuts, partitions, failing disks, late requests, wrong failovers, rebuilds and
+//! rollbacks. The store's decisions and the nodes' steps are the product's, and DRBD is a model.
+//! `RUDDER_TEST_SEEDS=COUNT` runs more histories.
 //!
 //! - A copy that acknowledges a write has all that were acknowledged before. So none is lost, and no two copies diverge.
 //! - A copy that the store calls current has them too, unless its own metadata keeps it from being promoted.
@@ -20,7 +21,11 @@ fn step(world: &mut World, random: &mut StdRng, has_rollbacks: bool) -> Result<(
     let node = random.random_range(0..NAMES.len());
     let choice = random.random::<u16>().into();
     match random.random_range(0..1000) {
-        0..330 => world.work(node),
+        0..305 => world.work(node),
+        305..315 => world.flush(node),
+        315..318 => world.fail_disk(node),
+        318..328 => world.repair_disk(node),
+        328..330 => world.power_off_pair(node),
         330..580 => drop(world.deliver(choice)),
         580..730 => world.run_drbd(node, choice % NAMES.len())?,
         730..820 => drop(world.write(node)?),
@@ -61,16 +66,19 @@ fn recover(world: &mut World) -> Result<bool, String> {
         }
         for node in 0..NAMES.len() {
             world.nodes[node].is_off = false;
+            world.repair_disk(node);
             world.nodes[node].has_pod = node == home && world.store.replicas.is_confirmed() && round > 5;
             world.time_out(node);
             world.refresh(node);
-            for _ in 0..4 {
-                while world.deliver(0) {}
-                world.work(node);
-            }
+            (0..4).for_each(|_| world.work_and_deliver(node));
             (0..NAMES.len()).try_for_each(|other| world.run_drbd(node, other))?;
         }
         world.check_marks()?;
+        // The servers delete a pod whose device has no data.
+        if round % 8 == 7 {
+            world.nodes[home].has_pod = false;
+            (0..4).for_each(|_| world.work_and_deliver(home));
+        }
         if world.write(home)? && world.store.replicas.current_count() == 2 {
             return Ok(true);
         }
@@ -80,22 +88,31 @@ fn recover(world: &mut World) -> Result<bool, String> {
     if needs_choice { Ok(false) } else { Err("the volume has not recovered".into()) }
 }
 
-/// Returns how many histories have recovered by themselves, and how many writes were acknowledged.
+/// Returns whether the volume has recovered by itself, and how many writes were acknowledged.
+fn run_history(seed: u64, has_rollbacks: bool, mut observe: impl FnMut(&World)) -> Result<(bool, usize), String> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut world = World::new();
+    let outcome = (0..random.random_range(0..STEPS))
+        .try_for_each(|_| step(&mut world, &mut random, has_rollbacks).map(|()| observe(&world)))
+        .and_then(|()| recover(&mut world));
+    observe(&world);
+    Ok((outcome?, world.acknowledged.len()))
+}
+
+/// Returns how many histories there were, how many have recovered by themselves, and how many writes were acknowledged.
 fn run_histories(has_rollbacks: bool) -> (u64, u64, usize) {
     let seeds = std::env::var("RUDDER_TEST_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
     let mut recovered = 0;
     let mut writes = 0;
     for seed in 0..seeds {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new();
-        let steps = random.random_range(0..STEPS);
-        let outcome = (0..steps)
-            .try_for_each(|_| step(&mut world, &mut random, has_rollbacks))
-            .and_then(|()| recover(&mut world));
-        recovered += u64::from(
-            outcome.unwrap_or_else(|broken| panic!("seed {seed}: {broken}\n{:?}\n{:?}", world.store, world.nodes)),
-        );
-        writes += world.acknowledged.len();
+        let (has_recovered, count) = run_history(seed, has_rollbacks, |_| {}).unwrap_or_else(|broken| {
+            let mut states = Vec::new();
+            let _ = run_history(seed, has_rollbacks, |world| states.push(world.describe()));
+            states.dedup();
+            panic!("{}\nseed {seed}: {broken}", states.join("\n"))
+        });
+        recovered += u64::from(has_recovered);
+        writes += count;
     }
     (seeds, recovered, writes)
 }

@@ -6,7 +6,7 @@ use rudder_local_volume::{
     held::{Data, Held, Stamp, Stat},
     image::Image,
     layout::Spot,
-    replicas::{Demand, DiskState, Link, Request, Situation, Status, Step},
+    replicas::{Demand, Device, DiskState, Link, Request, Situation, Status, Step},
     state::{Answer, Check, Place, Volume},
 };
 
@@ -27,6 +27,7 @@ pub struct Node {
     awaited: Option<u32>,
     /// A grant that it has yet to act on.
     granted: Option<Request>,
+    may_attach: bool,
 }
 
 #[derive(Debug)]
@@ -44,6 +45,8 @@ pub struct World {
     /// The nodes that reach no other node.
     pub cut_off: BTreeSet<usize>,
     pub acknowledged: BTreeSet<u32>,
+    /// The writes that for a moment were only in a secondary's cache, because the other disk had failed.
+    only_cached: BTreeSet<u32>,
     past: Vec<Volume>,
     messages: Vec<Message>,
     counter: u32,
@@ -65,8 +68,28 @@ impl World {
         store.generations.current = Some(store.pointer().to.generation);
         store.start_replicas("", false);
         store.replace_copy(Some(&place(1)));
-        let (nodes, cut_off, acknowledged, messages) = Default::default();
-        Self { past: vec![store.clone()], store, nodes, cut_off, acknowledged, messages, counter: 0 }
+        let (nodes, cut_off, acknowledged, only_cached, messages) = Default::default();
+        Self { past: vec![store.clone()], store, nodes, cut_off, acknowledged, only_cached, messages, counter: 0 }
+    }
+
+    /// One line with what the store has decided, and with each copy.
+    pub fn describe(&self) -> String {
+        let flag = |is_set: bool, name: &'static str| if is_set { name } else { "" };
+        let replicas = &self.store.replicas;
+        let mut line = format!("epoch {}, home {}, repair {:?}", replicas.epoch, self.store.home.node, replicas.repair);
+        for (node, name) in self.nodes.iter().zip(NAMES) {
+            let Some(Copy { device, ids, writes, .. }) = &node.copy else { continue };
+            let flags = [
+                flag(replicas.is_current_on(name), " current"),
+                flag(replicas.on(name).is_some_and(|own| own.is_unverified), " unverified"),
+                flag(node.is_off, " off"),
+                flag(device.is_primary, " primary"),
+                flag(device.is_suspended, " suspended"),
+                flag(!writes.is_superset(&self.acknowledged), " behind"),
+            ];
+            line += &format!(" | {name}: {:?} {:?} {ids:?}{}", device.disk, device.link, flags.concat());
+        }
+        line
     }
 
     fn fresh_number(&mut self) -> u32 {
@@ -85,8 +108,20 @@ impl World {
     }
 
     pub fn disconnect(&mut self, node: usize) {
+        let Some(peer) = self.peer_of(node) else { return };
+        let [one, other] = self.pair(node, peer);
+        // The primary's transfer log or activity log has the writes that its peer has not flushed.
+        one.bitmap.extend(&other.unflushed);
+        other.bitmap.extend(&one.unflushed);
+        one.lose_peer();
+        other.lose_peer();
+    }
+
+    fn follow(&mut self, node: usize) {
+        let id = self.fresh_number();
         if let Some(peer) = self.peer_of(node) {
-            self.pair(node, peer).into_iter().for_each(Copy::lose_peer);
+            let [own, other] = self.pair(node, peer);
+            drbd::follow(own, other, id);
         }
     }
 
@@ -103,26 +138,59 @@ impl World {
         node.known = None;
         node.awaited = None;
         node.granted = None;
+        node.may_attach = false;
     }
 
     pub fn power_off(&mut self, node: usize) {
-        // A report that it has lost its peer lets a copy take over, and the node flushes before it sends one.
-        let is_following = self.store.replicas.is_confirmed()
-            && self.store.home.node != NAMES[node]
-            && self.store.replicas.on(NAMES[node]).is_some_and(|own| own.reports(Status::is_in_sync))
-            && self.messages.iter().all(|message| message.node != node);
-        if let Some(peer) = self.peer_of(node).filter(|_| is_following) {
-            let [own, other] = self.pair(node, peer);
-            if other.device.is_primary && own.writes.last() == other.writes.last() {
-                own.writes.pop_last();
-            }
-        }
-        self.disconnect(node);
+        self.disconnect_from_dead(node);
         self.restart_rudder(node);
-        let node = &mut self.nodes[node];
-        node.copy.iter_mut().for_each(Copy::attach);
-        node.is_off = true;
-        node.has_pod = false;
+        let mut lost = BTreeSet::new();
+        if let Some(copy) = &mut self.nodes[node].copy {
+            lost = copy.lose_cache();
+            copy.go_down();
+        }
+        // This loss is allowed: a disk has failed, and the other machine dies before it has flushed.
+        self.acknowledged.retain(|write| !(lost.contains(write) && self.only_cached.contains(write)));
+        self.nodes[node].is_off = true;
+        self.nodes[node].has_pod = false;
+    }
+
+    /// Only the survivor changes its metadata.
+    fn disconnect_from_dead(&mut self, node: usize) {
+        let was_connected = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.was_connected);
+        self.disconnect(node);
+        self.nodes[node].copy.iter_mut().for_each(|copy| copy.was_connected = was_connected);
+    }
+
+    /// The other node of the pair dies before it has noticed anything.
+    pub fn power_off_pair(&mut self, node: usize) {
+        let peer = self.peer_of(node);
+        self.power_off(node);
+        if let Some(peer) = peer {
+            self.nodes[peer].copy.iter_mut().for_each(|copy| copy.was_connected |= copy.has_disk());
+            self.power_off(peer);
+        }
+    }
+
+    pub fn flush(&mut self, node: usize) {
+        self.nodes[node].copy.iter_mut().filter(|copy| copy.has_disk()).for_each(Copy::flush);
+    }
+
+    /// The disk fails without a trace in the metadata. It has its data again when it is repaired.
+    pub fn fail_disk(&mut self, node: usize) {
+        let Some(copy) = &mut self.nodes[node].copy else { return };
+        copy.is_failing = true;
+        copy.detach();
+        for other in self.nodes.iter().filter_map(|node| node.copy.as_ref()).filter(|copy| !copy.is_failing) {
+            self.only_cached.extend(&other.unflushed | &other.resynced);
+            // DRBD goes on with a copy whose repair was interrupted, although no current copy is left.
+            self.acknowledged.retain(|write| !other.holes.contains(write) || other.writes.contains(write));
+        }
+        self.follow(node);
+    }
+
+    pub fn repair_disk(&mut self, node: usize) {
+        self.nodes[node].copy.iter_mut().for_each(|copy| copy.is_failing = false);
     }
 
     /// What DRBD does by itself between two nodes.
@@ -132,47 +200,56 @@ impl World {
         if one == other || !can_talk(one) || !can_talk(other) {
             return Ok(());
         }
+        let node = one;
         let [one, other] = self.pair(one, other);
         match (one.device.link, other.device.link) {
             _ if one.peer != Some(other.stamp) || other.peer != Some(one.stamp) => {}
             (Link::Connecting, Link::Connecting) => drbd::handshake(one, other)?,
-            (Link::Syncing, _) => drbd::finish_sync(one, other),
+            (Link::Syncing, _) => drbd::resync(one, other),
+            (Link::Comparing, _) => drbd::finish_comparison(one, other),
             _ => {}
         }
+        self.follow(node);
         Ok(())
     }
 
     /// Returns whether a write was acknowledged. Fails if the copy that took it lacks an earlier one.
     pub fn write(&mut self, node: usize) -> Result<bool, String> {
         let number = self.fresh_number();
-        let peer = self.peer_of(node);
-        let has_pod = self.nodes[node].has_pod;
-        let can_write = |copy: &&mut Copy| {
-            copy.device.is_primary && !copy.device.is_suspended && copy.device.disk == DiskState::UpToDate
+        let is_writing = |copy: &Copy| copy.device.is_primary && !copy.device.is_suspended;
+        if !self.nodes[node].has_pod || !self.nodes[node].copy.as_ref().is_some_and(is_writing) {
+            return Ok(false);
+        }
+        let device = |node: usize| &self.nodes[node].copy.as_ref().unwrap().device;
+        let mut takers = Vec::from_iter([node].into_iter().chain(self.peer_of(node)));
+        takers.retain(|taker| device(*taker).disk != DiskState::Diskless);
+        let Some(reader) = takers.first().copied().filter(|first| device(*first).disk == DiskState::UpToDate) else {
+            return Ok(false);
         };
-        let Some(copy) = self.nodes[node].copy.as_mut().filter(can_write).filter(|_| has_pod) else { return Ok(false) };
-        if let Some(lost) = self.acknowledged.difference(&copy.writes).next() {
-            return Err(format!("node {} acknowledges a write, and lacks the write {lost}", NAMES[node]));
+        for taker in &takers {
+            let copy = self.nodes[*taker].copy.as_mut().unwrap();
+            if let Some(lost) = self.acknowledged.difference(&copy.writes).next().filter(|_| *taker == reader) {
+                return Err(format!("node {} acknowledges a write, and lacks the write {lost}", NAMES[reader]));
+            }
+            copy.writes.insert(number);
+            copy.unflushed.extend((*taker != node).then_some(number));
+            copy.bitmap.extend((takers.len() == 1).then_some(number));
         }
-        copy.writes.insert(number);
-        if let Some(other) = peer.and_then(|peer| self.nodes[peer].copy.as_mut()) {
-            other.writes.insert(number);
-        }
+        self.only_cached.extend((reader != node).then_some(number));
         self.acknowledged.insert(number);
         Ok(true)
     }
 
-    /// Fails if a copy counts as current, although it lacks a write and DRBD would promote it.
+    /// Fails if a copy lacks a write, although the store and DRBD would let it go on alone.
     pub fn check_marks(&self) -> Result<(), String> {
-        for member in self.store.replicas.copies.iter().filter(|copy| copy.is_current) {
-            let copy = self.nodes[index_of(member.node())]
-                .copy
-                .as_ref()
-                .filter(|copy| Some(copy.stamp) == member.member.stamp);
+        for member in self.store.replicas.copies.iter().filter(|copy| copy.is_trusted()) {
+            let copy = self.nodes[index_of(member.node())].copy.as_ref();
+            let copy = copy.filter(|copy| Some(copy.stamp) == member.member.stamp);
             let will_defer =
                 |copy: &Copy| copy.device.link == Link::StandAlone && member.node() != self.store.home.node;
             if copy.is_some_and(|copy| {
-                !will_defer(copy) && copy.mark == DiskState::UpToDate && !copy.writes.is_superset(&self.acknowledged)
+                let is_usable = !will_defer(copy) && copy.device.disk == DiskState::UpToDate;
+                is_usable && !copy.writes.is_superset(&self.acknowledged)
             }) {
                 return Err(format!("the copy on node {} counts as current, and lacks a write", member.node()));
             }
@@ -209,10 +286,16 @@ impl World {
         let node = &mut self.nodes[message.node];
         if node.awaited.take_if(|awaited| *awaited == message.number).is_some() {
             node.known = Some(self.store.clone());
+            node.may_attach |= is_granted && matches!(message.request, Request::Attach { .. });
             node.granted = Some(message.request)
                 .filter(|request| is_granted && matches!(request, Request::GoAlone | Request::Outdate));
         }
         true
+    }
+
+    pub fn work_and_deliver(&mut self, node: usize) {
+        while self.deliver(0) {}
+        self.work(node);
     }
 
     /// One step of the node's worker.
@@ -243,7 +326,20 @@ impl World {
             return self.send(node, Request::IsBehind);
         }
         copy.membership = Some(replicas.membership());
-        self.operate(node, &known);
+        if copy.is_up { self.operate(node, &known) } else { self.set_up(node) }
+    }
+
+    fn set_up(&mut self, node: usize) {
+        let own = &mut self.nodes[node];
+        let copy = own.copy.as_mut().unwrap();
+        if copy.is_failing {
+            self.send(node, Request::Report(Status::default()));
+        } else if std::mem::take(&mut own.may_attach) {
+            copy.attach();
+        } else {
+            let was_ahead = copy.was_peer_outdated && !copy.was_connected;
+            self.send(node, Request::Attach { was_ahead });
+        }
     }
 
     fn create(&mut self, node: usize, known: &Volume) {
@@ -257,7 +353,7 @@ impl World {
         let own = &mut self.nodes[node];
         if !is_home || own.copy.is_none() {
             own.copy = Some(Copy::new(stamp, if is_home { DiskState::UpToDate } else { DiskState::Inconsistent }));
-            own.tombstone = None;
+            own.may_attach = false;
         }
         let stamp = own.copy.as_ref().unwrap().stamp;
         self.send(node, Request::Created { stamp, is_original: is_home });
@@ -266,16 +362,12 @@ impl World {
     fn operate(&mut self, node: usize, known: &Volume) {
         let copy = self.nodes[node].copy.clone().unwrap();
         let demand = if self.nodes[node].has_pod { Demand::Pods } else { Demand::None };
-        let device = &copy.device;
+        let device = &Device { differing_bytes: copy.bitmap.len() as u64, ..copy.device.clone() };
         let replicas = &known.replicas;
         let situation =
             Situation { node: NAMES[node], home: &known.home.node, replicas, device, demand, is_comparison_due: false };
         let wanted = replicas.beside(NAMES[node]).and_then(|other| other.member.stamp);
-        if !situation.is_abandoned()
-            && (situation.may_connect() || copy.peer.is_some())
-            && copy.peer != wanted
-            && (copy.peer.is_some() || device.disk != DiskState::Diskless)
-        {
+        if !situation.is_abandoned() && (situation.may_connect() || copy.peer.is_some()) && copy.peer != wanted {
             let was_alone = copy.peer.is_none();
             self.stand_alone(node);
             let copy = self.nodes[node].copy.as_mut().unwrap();
@@ -284,35 +376,42 @@ impl World {
                 copy.device.link = Link::Connecting;
             }
             // The worker goes on with a device whose peer has refused it, until it may try again.
-            if !was_alone || !device.is_suspended {
+            if !was_alone || !(device.is_suspended || device.disk == DiskState::Diskless) {
                 return;
             }
         }
-        let step = situation.next(&Status::of(device, demand));
-        if step == Step::Abandon {
+        let status = Status::of(device, demand);
+        let step = situation.next(&status);
+        let is_lost = device.disk == DiskState::Diskless && !device.is_primary;
+        if step == Step::Abandon || (is_lost && matches!(step, Step::Rest | Step::Wait(_))) {
             self.stand_alone(node);
-            self.nodes[node].has_pod = false;
         }
-        let peer = self.peer_of(node);
+        if step == Step::Compare {
+            let Some(peer) = self.peer_of(node) else { return };
+            self.pair(node, peer).into_iter().for_each(|copy| copy.device.link = Link::Comparing);
+            return self.send(node, Request::Report(Status { link: Link::Comparing, ..status }));
+        }
+        // The peer gets the barrier of the last write long before the writer has ended.
+        if let Some(peer) = self.peer_of(node).filter(|_| step == Step::Demote) {
+            self.nodes[peer].copy.iter_mut().for_each(|copy| copy.unflushed.clear());
+        }
+        self.nodes[node].has_pod &= step != Step::Abandon;
         let copy = self.nodes[node].copy.as_mut().unwrap();
+        if situation.must_flush() && matches!(step, Step::Ask(_) | Step::Promote) {
+            copy.flush();
+        }
         match step {
             Step::Ask(request) => return self.send(node, request),
             Step::Promote => copy.device.is_primary = true,
             Step::Demote => copy.device.is_primary = false,
             Step::Abandon => {
-                copy.was_primary_at_crash = true;
-                copy.device.disk = DiskState::Diskless;
+                copy.detach();
                 copy.device.is_suspended = false;
             }
-            Step::Rest | Step::Wait(_) if copy.device.disk == DiskState::Diskless && !copy.device.is_primary => {
-                copy.attach()
-            }
+            Step::Rest | Step::Wait(_) if is_lost => copy.go_down(),
             Step::Rest | Step::Wait(_) | Step::Compare => {}
         }
-        if let Some(peer) = peer {
-            let [own, other] = self.pair(node, peer);
-            drbd::exchange_states(own, other);
-        }
+        self.follow(node);
     }
 
     fn use_grant(&mut self, node: usize, request: &Request) {
@@ -324,6 +423,7 @@ impl World {
             return;
         };
         if *request == Request::GoAlone {
+            copy.flush();
             copy.go_on_alone(id);
         } else if !copy.device.link.is_connected() {
             copy.set_mark(DiskState::Outdated);
@@ -334,8 +434,12 @@ impl World {
     pub fn rebuild_on(&mut self, node: usize) {
         let home = self.store.replicas.on(&self.store.home.node);
         let is_whole =
-            home.is_some_and(|home| home.is_current && home.reports(|status| status.disk == DiskState::UpToDate));
-        if is_whole && self.store.hold().is_none() && self.store.home.node != NAMES[node] {
+            home.is_some_and(|home| home.is_trusted() && home.reports(|status| status.disk == DiskState::UpToDate));
+        // The servers replace only a copy that stays away, and such a copy serves no primary without a disk.
+        let copy = self.nodes[index_of(&self.store.home.node)].copy.as_ref();
+        let has_all = copy.is_some_and(|copy| self.only_cached.is_subset(&copy.writes));
+        if is_whole && has_all && self.store.hold().is_none() && self.store.home.node != NAMES[node] {
+            self.disconnect(index_of(&self.store.home.node));
             self.store.replace_copy(Some(&place(node)));
         }
     }
@@ -362,7 +466,7 @@ impl World {
                 let stat = Stat { stamp: copy.stamp, ..Stat::default() };
                 Data { path: "/".into(), spot: Spot::Path, stat, is_recorded: true, is_copy: false, last_write: None }
             };
-            let membership = node.copy.as_ref().map_or(&node.tombstone, |copy| &copy.membership).clone();
+            let membership = node.copy.as_ref().and_then(|copy| copy.membership.clone()).or(node.tombstone.clone());
             let data = node.copy.as_ref().map(data);
             [Held { generation: generation.clone(), node: name.into(), data, membership, ..Held::default() }]
         };

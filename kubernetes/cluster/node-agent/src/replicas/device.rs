@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use block_device::drbd::{self, Connection, DiskState, Link, metadata};
 use local_volume::{
     image,
-    replicas::{Device, Situation},
+    replicas::{Device, Request, Situation},
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -20,9 +20,15 @@ const GROW_PAUSE: Duration = Duration::from_secs(2);
 const REPAIR_PAUSE: Duration = Duration::from_secs(30);
 
 impl Worker {
-    /// Creates the resource with its disk.
+    /// Creates the resource with its disk, or first tells the store of that.
     pub(super) async fn set_up(&mut self, assignment: &Assignment, found: &Found, name: String) -> anyhow::Result<()> {
         self.release(Some(&name)).await?;
+        if self.may_attach != Some(found.stamp) {
+            let file = found.path.join(image::METADATA);
+            let was_ahead = self.on_device(move || metadata::was_ahead(&file)).await?;
+            self.may_attach = self.ask(Request::Attach { was_ahead }).await?.then_some(found.stamp);
+            return Ok(());
+        }
         self.connection = None;
         self.has_fencing = false;
         self.repair_after = Instant::now();
@@ -34,7 +40,9 @@ impl Worker {
             let attached = device.attach(&found.path.join(image::FILE), &found.path.join(image::METADATA));
             attached.inspect_err(|_| drop(device.remove()))
         };
-        self.on_device(set_up).await.with_context(|| format!("cannot attach {}", assignment.directory.display()))
+        self.on_device(set_up).await.with_context(|| format!("cannot attach {}", assignment.directory.display()))?;
+        self.may_attach = None;
+        Ok(())
     }
 
     /// Tries a disk again that DRBD has detached after an error. It then catches up like any copy that was away.

@@ -45,6 +45,8 @@ pub(super) struct Worker {
     ///
     /// [`Replicas::accepts_zeros`]: local_volume::replicas::Replicas::accepts_zeros
     pub made: Option<(Stamp, bool)>,
+    /// The copy for which the store has granted [`Request::Attach`], until it is attached.
+    pub may_attach: Option<Stamp>,
     pub has_fencing: bool,
     /// The resource's connection, if it is known.
     pub connection: Option<Connection>,
@@ -86,6 +88,7 @@ impl Worker {
             is_stale: true,
             found: None,
             made: None,
+            may_attach: None,
             has_fencing: false,
             connection: None,
             connect_after: Instant::now(),
@@ -176,6 +179,7 @@ impl Worker {
         let Some(device) = device else {
             return match self.set_up(assignment, &found, name).await {
                 Ok(()) => Ok(Next::Again),
+                Err(error) if error.is::<NoAnswer>() => Err(error),
                 Err(error) => self.fail(assignment, None, error).await,
             };
         };
@@ -218,6 +222,9 @@ impl Worker {
         {
             self.reattach(device).await?;
         }
+        if situation.must_flush() && matches!(step, Step::Ask(_) | Step::Promote) {
+            self.flush(found).await?;
+        }
         match step {
             Step::Rest => {
                 let is_settled = !matches!(device.link, Link::Syncing | Link::StandAlone) || !self.has_peer(assignment);
@@ -228,14 +235,7 @@ impl Worker {
                 self.offer_obstacle(obstacle);
                 return Ok(Next::After(BUSY));
             }
-            Step::Ask(request) => {
-                // The last writes of a lost primary may be unflushed, and this request may make the copy the home.
-                if !device.is_primary && device.link == Link::Connecting && device.disk == DiskState::UpToDate {
-                    let file = found.path.join(image::FILE);
-                    self.on_device(move || block_device::image::flush(&file)).await?;
-                }
-                return self.request(assignment, device, request).await;
-            }
+            Step::Ask(request) => return self.request(assignment, found, device, request).await,
             Step::Promote => self.change(device, Device::promote).await?,
             Step::Demote => self.change(device, Device::demote).await?,
             Step::Abandon => self.abandon(device).await?,
@@ -248,7 +248,18 @@ impl Worker {
         Ok(Next::Again)
     }
 
-    async fn request(&mut self, assignment: &Assignment, device: &Device, request: Request) -> anyhow::Result<Next> {
+    async fn flush(&self, found: &Found) -> io::Result<()> {
+        let file = found.path.join(image::FILE);
+        self.on_device(move || block_device::image::flush(&file)).await
+    }
+
+    async fn request(
+        &mut self,
+        assignment: &Assignment,
+        found: &Found,
+        device: &Device,
+        request: Request,
+    ) -> anyhow::Result<Next> {
         if !self.ask(request.clone()).await? {
             let is_news = self.assignment.as_ref().is_none_or(|now| now.version != assignment.version);
             return Ok(if is_news { Next::Again } else { Next::After(BUSY) });
@@ -257,6 +268,11 @@ impl Worker {
             Request::GoAlone => {
                 self.connection = None;
                 self.connect_after = Instant::now();
+                if !device.is_primary {
+                    // The former primary may have written since the last flush.
+                    self.change(device, Device::disconnect).await?;
+                    self.flush(found).await?;
+                }
                 self.change(device, Device::go_alone).await?;
                 info!(volume = self.volume, "this node's copy of a volume goes on alone");
             }

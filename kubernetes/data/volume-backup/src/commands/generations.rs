@@ -191,7 +191,8 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
                 let all: Vec<String> = resolution.candidates().map(Held::to_string).collect();
                 format!("the generations of {} on the ready nodes are: {}", volume.claim, all.join(", "))
             })?;
-            if resolution.usable() == Some(chosen) && volume.hold().is_none() {
+            let is_settled = volume.hold().is_none() && !volume.replicas.is_unverified_on(&volume.home.node);
+            if resolution.usable() == Some(chosen) && is_settled {
                 println!("{} has generation {id} already.", volume.claim);
                 return Ok(());
             }

@@ -145,6 +145,41 @@ class Cluster:
         self.idle_is_cut_off(primary, idle)
         self.shell(primary, "rm /filler")
 
+    def set_disk(self, node: str, works: bool) -> None:
+        """Each write to an immutable file fails, so the metadata cannot record the failure."""
+        self.shell(node, f"cd /var/lib/rudder/volumes/pvc-*/ && chattr {'-' if works else '+'}i image drbd")
+
+    def primary_disk_fails(self, primary: str, idle: str) -> None:
+        self.set_disk(primary, works=False)
+        self.await_home(idle)
+        self.set_disk(primary, works=True)
+
+    def idle_disk_fails(self, _: str, idle: str) -> None:
+        self.set_disk(idle, works=False)
+        self.await_alone()
+        self.set_disk(idle, works=True)
+
+    def disk_fails_unreported(self, primary: str, idle: str) -> None:
+        """Both machines die before a server hears of it. The disk works again, is back first, and must not go on."""
+        self.signal_server("STOP")
+        self.set_disk(primary, works=False)
+        until("DRBD has detached the disk", lambda: "Diskless" in self.shell(primary, "cat /proc/drbd"))
+        self.await_commit()
+        self.vm(primary, "off")
+        self.vm(idle, "off")
+        self.vm(primary, "up")
+        self.set_disk(primary, works=True)
+        self.signal_server("CONT")
+
+        def waits() -> bool:
+            if "ro:Primary" in self.shell(primary, "cat /proc/drbd 2>/dev/null || :"):
+                sys.exit("a copy that lacks writes has gone on alone")
+            return "which may be newer" in run("kubectl", "get", "events", "-o", "jsonpath={.items[*].message}")
+
+        until("the pod waits for the other copy", waits)
+        self.vm(idle, "up")
+        run("kubectl", "delete", "events", "--all")
+
     def primary_is_drained(self, primary: str, idle: str) -> None:
         run("kubectl", "drain", primary, "--timeout=300s")
         self.await_home(idle)
@@ -163,14 +198,14 @@ class Cluster:
         for node in (primary, idle):
             self.shell(node, "systemctl kill --kill-whom=main --signal=KILL rudder; systemctl restart rudder")
 
-    def server_stops(self, _: str, __: str) -> None:
-        def signal(name: str) -> None:
-            run(f"{MACHINES}/hosts", "run", "1", "sh", "-c", f"kill -{name} $(cat /run/hosts/rudder.pid)")
+    def signal_server(self, name: str) -> None:
+        run(f"{MACHINES}/hosts", "run", "1", "sh", "-c", f"kill -{name} $(cat /run/hosts/rudder.pid)")
 
-        signal("STOP")
+    def server_stops(self, _: str, __: str) -> None:
+        self.signal_server("STOP")
         time.sleep(20)
         self.await_commit()
-        signal("CONT")
+        self.signal_server("CONT")
 
 
 FAULTS: dict[str, Callable[[Cluster, str, str], None]] = {
@@ -183,6 +218,9 @@ FAULTS: dict[str, Callable[[Cluster, str, str], None]] = {
     "apart": Cluster.copies_are_apart,
     "flapping": Cluster.link_flaps,
     "full-disk": Cluster.disk_fills_up,
+    "disk": Cluster.primary_disk_fails,
+    "idle-disk": Cluster.idle_disk_fails,
+    "unreported-disk": Cluster.disk_fails_unreported,
     "drain": Cluster.primary_is_drained,
     "drain-waits": Cluster.drain_waits,
     "kill": Cluster.rudder_is_killed,

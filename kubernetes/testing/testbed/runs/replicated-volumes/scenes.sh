@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2016,SC2034,SC2154 # cluster.sh shares the variables, and hosts expand some
 # Sourced by `run`. Each scene has a namespace with the claim `data` and the Deployment `app`, and leaves the nodes as it found them.
-SCENES=(growth block guard comparison restore undelete reboot rollback wireguard memory speed move rebuild wordpress reset)
+SCENES=(growth block guard comparison restore undelete reboot blackout repair rollback wireguard memory speed move rebuild wordpress reset)
 patience=400
 
 rudder() { admin env RUDDER_BACKUP_DIR=/var/lib/etcd/backups "$RUDDER" "$@"; }
@@ -147,6 +147,43 @@ scene_reboot() {
   vm "${home#h}" reboot
   await_whole
   has_data kept || fail "the data is gone"
+}
+
+# Both machines lose power, and only the one that was writing returns.
+scene_blackout() {
+  local choose
+  deploy
+  write kept
+  hosts run 1 sh -c 'kill -STOP $(cat /run/hosts/rudder.pid)'
+  vm "${home#h}" off
+  vm "${idle#h}" off
+  hosts run 1 sh -c 'kill -CONT $(cat /run/hosts/rudder.pid)'
+  vm "${home#h}" up
+  eventually prints "choose.*--node $home" rudder volume list
+  # Both exit with their findings.
+  grep 'no pod can start' <(rudder status)
+  read -ra choose < <(grep -m1 -o 'volume choose [^`]*' <(rudder why -n "$scene" pvc/data -o json))
+  rudder "${choose[@]}" --yes
+  eventually has_data kept
+  vm "${idle#h}" up
+  await_whole
+}
+
+# The target of a resync loses power. It has not flushed the last blocks, which DRBD counts as copied.
+scene_repair() {
+  local path sums
+  backup=false deploy replicated Block 512Mi
+  path=$(image)
+  hosts run 0 ip link set "$idle" down
+  app 'yes | dd of=/dev/data bs=1M count=512 iflag=fullblock conv=fsync' 2>/dev/null
+  hosts run 0 ip link set "$idle" up
+  on "$idle" "until grep -q \"sync'ed: [3-9][0-9]\" /proc/drbd; do sleep 0.2; done"
+  vm "${idle#h}" off
+  vm "${idle#h}" up
+  await_whole
+  sums=$(for node in "$home" "$idle"; do on "$node" "dd if=$path bs=1M iflag=direct status=none | cksum"; done)
+  [ "$(sort -u <<<"$sums" | wc -l)" = 1 ] || fail "both copies count as current, and differ"
+  echo "repair: the comparison has found $(replicas .differed) bytes"
 }
 
 # The store goes back to a moment at which the outdated copy was current, and had the pod.

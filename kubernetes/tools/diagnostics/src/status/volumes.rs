@@ -91,9 +91,18 @@ pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
     };
     let volumes = stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound);
     let volumes = Vec::from_iter(volumes);
+    let mut nodes = None;
+    if volumes.iter().any(Volume::is_replicated) {
+        nodes = timeout(limit, client.api::<Node>().list(&Selection::all())).await.ok().and_then(Result::ok);
+    }
+    let is_ready = |name: &str| {
+        let is_it =
+            |node: &Node| node.metadata.name == name && node.status.conditions.is_true(NodeConditionType::Ready);
+        nodes.as_ref().is_none_or(|nodes| nodes.iter().any(is_it))
+    };
     let waiting: Vec<(String, String)> = volumes
         .iter()
-        .filter_map(|one| Some((format!("{}/{}", one.namespace, one.claim), one.generations.problem.clone()?)))
+        .filter_map(|one| Some((format!("{}/{}", one.namespace, one.claim), one.obstacle(is_ready)?)))
         .collect();
     let mut findings: Vec<Finding> = waiting
         .iter()
@@ -104,18 +113,11 @@ pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
         let message = format!("no pod can start with {} more claims", waiting.len() - NAMES_MAX);
         findings.push(Finding::warning(message, "`rudder volume list` shows them"));
     }
-    findings.extend(degraded(client, limit, &volumes).await);
+    findings.extend(degraded(&volumes, is_ready));
     findings
 }
 
-async fn degraded(client: &Client, limit: Duration, volumes: &[Volume]) -> Vec<Finding> {
-    if !volumes.iter().any(Volume::is_replicated) {
-        return Vec::new();
-    }
-    let Ok(Ok(nodes)) = timeout(limit, client.api::<Node>().list(&Selection::all())).await else { return Vec::new() };
-    let is_ready = |name: &str| {
-        nodes.iter().any(|node| node.metadata.name == name && node.status.conditions.is_true(NodeConditionType::Ready))
-    };
+fn degraded(volumes: &[Volume], is_ready: impl Fn(&str) -> bool + Copy) -> Vec<Finding> {
     let all = Vec::from_iter(volumes.iter().filter_map(|volume| Some((volume, volume.degradation(is_ready)?))));
     let finding = |(volume, cause): &(&Volume, String)| {
         Finding::warning(format!("the claim {}/{} is degraded", volume.namespace, volume.claim), cause.clone())

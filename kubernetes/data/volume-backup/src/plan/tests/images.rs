@@ -91,6 +91,19 @@ fn a_lost_homes_pod_is_deleted_only_after_the_other_copy_has_taken_over() {
 }
 
 #[test]
+fn a_restarted_home_neither_replaces_the_other_copy_nor_waits_without_advice() {
+    let mut cluster = cluster_with([9; 3], "b");
+    cluster.nodes.remove("b");
+    let mut volume = parted();
+    volume.replicas.copies[0].is_unverified = true;
+    assert_eq!(decide(&volume, &cluster, 1000).next.replicas.copies, volume.replicas.copies);
+    assert!(volume.obstacle(|node| node == "a").is_some_and(|advice| advice.ends_with("--node a`")));
+    assert_eq!(volume.obstacle(|_| true), None);
+    // The other copy has not been restarted, and takes over.
+    assert_eq!(volume.obstacle(|node| node == "b"), None);
+}
+
+#[test]
 fn a_copy_is_rebuilt_when_it_has_stayed_away_or_its_node_is_deleted() {
     let nodes = |volume: &Volume| Vec::from_iter(volume.replicas.copies.iter().map(|copy| copy.node().to_owned()));
     let mut cluster = cluster_with([9; 3], "b");
