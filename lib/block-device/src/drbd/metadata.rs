@@ -19,6 +19,10 @@ const IS_UP_TO_DATE: u32 = 0x11;
 /// The bytes that a word of the bitmap stands for: 64 bits of 4 KiB each.
 const WORD_BYTES: u64 = 256 << 10;
 
+/// `drbdmeta` writes the bitmap only for so much of an image, and leaves the rest unmarked without an error. The peer of
+/// a larger original must begin with [`Content::Nothing`].
+pub const MARKED_BYTES_MAX: u64 = 1 << 40;
+
 /// What an image has when it gets its metadata.
 #[derive(Clone, Copy, Debug)]
 pub enum Content<'a> {
@@ -107,12 +111,14 @@ pub fn disk_state(path: &Path) -> io::Result<DiskState> {
     }
 }
 
-/// Whether the peer was away and known to be outdated when the metadata was last written. No resource may use it.
+/// Whether the peer was away and known to lack writes when the metadata was last written. No resource may use it.
 pub fn was_ahead(path: &Path) -> io::Result<bool> {
     let printed = run(&mut drbdmeta(path, "get-gi"))?;
     match printed.split(':').collect::<Vec<_>>()[..] {
         // Four ids come first, and the flags consistent, up to date and primary.
-        [_, _, _, _, _, _, _, connected, _full_sync, peer_outdated, ..] => Ok(connected == "0" && peer_outdated == "1"),
+        [_, bitmap_id, _, _, _, _, _, connected, _full_sync, peer_outdated, ..] => {
+            Ok(connected == "0" && (peer_outdated == "1" || bitmap_id.contains(|digit| digit != '0')))
+        }
         _ => Err(io::Error::other(format!("drbdmeta has printed {printed:?} for {}", path.display()))),
     }
 }

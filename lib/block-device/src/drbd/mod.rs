@@ -23,7 +23,7 @@ use std::{
 
 pub use self::{
     module::{check, is_loaded},
-    state::{DiskState, Link, State, subject},
+    state::{DiskState, Link, State, is_about_link, subject},
 };
 use crate::{
     loop_device,
@@ -191,12 +191,17 @@ impl State {
         self.on_device("outdate", &[])
     }
 
+    /// Gives up the disk as if it had failed.
+    pub fn detach(&self) -> io::Result<()> {
+        self.on_device("detach", &["--force"])
+    }
+
     /// Makes all further I/O of a primary fail, and ends what is suspended. A write that had reached the disk still
     /// succeeds, so the writers must have been killed.
     pub fn abandon(&self) -> io::Result<()> {
         self.disconnect()?;
         if self.refreshed()?.disk != DiskState::Diskless {
-            self.on_device("detach", &["--force"])?;
+            self.detach()?;
         }
         // A disk that is still failing would get a new id from `resume-io`, and the copies would count as diverged.
         let deadline = Instant::now() + DETACH_TIMEOUT;

@@ -26,9 +26,21 @@ fn modprobe(options: &[&str]) -> io::Result<()> {
     run(system_command("modprobe").args(options).arg("drbd")).map(drop).map_err(|_| io::Error::other(advice))
 }
 
+/// These releases forget the writes to the end of an image after a crash, so that no resync copies them.
+fn check_programs(printed: &str) -> io::Result<()> {
+    let version = printed.lines().find_map(|line| line.strip_prefix("DRBDADM_VERSION=")).unwrap_or_default();
+    if ["9.33.", "9.34.", "9.35.", "9.36.0-rc"].iter().any(|faulty| version.starts_with(faulty)) {
+        return Err(io::Error::other(format!(
+            "drbd-utils {version} can lose writes after a crash: install 9.36 or later, or one before 9.33"
+        )));
+    }
+    Ok(())
+}
+
 /// Fails with advice if this machine cannot have resources. It changes nothing.
 pub fn check() -> io::Result<()> {
-    let programs = require(&["drbdsetup", "drbdmeta"], "drbd-utils");
+    let programs = require(&["drbdadm", "drbdsetup", "drbdmeta"], "drbd-utils")
+        .and_then(|()| check_programs(&run(system_command("drbdadm").arg("--version"))?));
     if !is_loaded() {
         let causes = Vec::from_iter([programs, modprobe(&["--dry-run"])].into_iter().filter_map(Result::err));
         let causes = Vec::from_iter(causes.iter().map(ToString::to_string));
@@ -58,4 +70,16 @@ pub fn load() -> io::Result<()> {
         fs::write(HELPER, NO_HELPER).map_err(at(Path::new(HELPER)))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_releases_that_lose_writes_are_refused() {
+        let accepts =
+            |version| check_programs(&format!("DRBDADM_VERSION_CODE=0x0\nDRBDADM_VERSION={version}\n")).is_ok();
+        assert_eq!(["9.22.0", "9.33.0", "9.35.1", "9.36.0"].map(accepts), [true, false, false, true]);
+    }
 }

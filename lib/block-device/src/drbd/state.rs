@@ -68,6 +68,11 @@ pub fn subject(line: &str) -> Option<&str> {
     field(line, "name")
 }
 
+/// Whether a line of `drbdsetup events2` says that a connection may have been lost.
+pub fn is_about_link(line: &str) -> bool {
+    field(line, "connection").is_some()
+}
+
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix(':'))
 }

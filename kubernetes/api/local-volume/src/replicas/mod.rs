@@ -135,7 +135,7 @@ pub enum Request {
         is_original: bool,
     },
     /// The node is about to attach its copy, as after a boot. `was_ahead` says that by DRBD's metadata, the other
-    /// copy was away and outdated.
+    /// copy was away and lacked writes.
     Attach {
         was_ahead: bool,
     },
@@ -145,6 +145,10 @@ pub enum Request {
     GoAlone,
     /// Leave to mark its own copy as outdated in DRBD's metadata. The store then has that mark too.
     Outdate,
+    /// The home has compared all blocks.
+    Compared {
+        differing_bytes: u64,
+    },
     /// A [`Dropped`] copy is out of the way.
     Removed(Stamp),
     /// The node has recorded a later epoch, so the store has been rolled back.

@@ -31,7 +31,9 @@ pub struct Situation<'a> {
     pub replicas: &'a Replicas,
     pub device: &'a Device,
     pub demand: Demand,
-    pub is_comparison_due: bool,
+    /// Whether no other volume of the node is being compared.
+    pub is_turn: bool,
+    pub is_comparison_old: bool,
 }
 
 impl Situation<'_> {
@@ -97,7 +99,8 @@ impl Situation<'_> {
         let is_whole = own.is_trusted() && device.disk == DiskState::UpToDate;
         let is_connected = device.link.is_connected();
         let is_paired = is_whole && device.link == Link::Established && device.peer_disk == DiskState::UpToDate;
-        let is_comparison_due = self.is_comparison_due && self.replicas.current_count() == 2;
+        let is_comparison_due = self.replicas.repair == Repair::Interrupted
+            || (self.is_comparison_old && self.replicas.current_count() == 2);
         if device.is_primary && self.demand == Demand::None && !device.is_suspended {
             Step::Demote
         } else if self.is_abandoned() && device.is_suspended {
@@ -119,7 +122,7 @@ impl Situation<'_> {
         } else if device.differing_bytes > 0 || self.has_peer_marks() {
             // DRBD copies what a comparison has marked only at a resync, from the copy that has gone on alone.
             Step::Ask(Request::GoAlone)
-        } else if is_comparison_due || self.replicas.repair == Repair::Interrupted {
+        } else if is_comparison_due && self.is_turn {
             Step::Compare
         } else {
             Step::Rest

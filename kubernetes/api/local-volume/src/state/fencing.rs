@@ -45,6 +45,15 @@ impl Volume {
                 self.copy_on(node).is_current = false;
                 self.replicas.decide();
             }
+            Request::Compared { differing_bytes } if is_home && own.is_trusted() => {
+                let replicas = &mut self.replicas;
+                replicas.compared_at = now;
+                replicas.differed = *differing_bytes;
+                if replicas.repair == Repair::Interrupted {
+                    replicas.repair = Repair::Begun;
+                }
+                replicas.decide();
+            }
             Request::IsBehind if is_confirmed => self.rewind(Check { id: token(), ..Check::default() }),
             _ => return false,
         }
@@ -72,16 +81,6 @@ impl Volume {
     }
 
     fn note(&mut self, node: &str, status: &Status, now: i64) {
-        let is_home = node == self.home.node;
-        let replicas = &mut self.replicas;
-        let was_comparing = replicas.on(node).is_some_and(|own| own.reports(|old| old.link == Link::Comparing));
-        if is_home && was_comparing && status.link == Link::Established {
-            replicas.compared_at = now;
-            replicas.differed = status.differing_bytes;
-            if replicas.repair == Repair::Interrupted {
-                replicas.repair = Repair::Begun;
-            }
-        }
         let status = Status { error: status.error.as_deref().map(printable), ..status.clone() };
         let own = self.copy_on(node);
         own.is_unverified &= !status.has_met_peer();
@@ -218,11 +217,12 @@ impl Volume {
     }
 
     fn missed_copy(&self, is_ready: impl Fn(&str) -> bool) -> Option<String> {
-        let current = self.replicas.copies.iter().find(|copy| copy.is_current && copy.is_unverified)?;
+        let has_failed = |status: &Status| status.disk == DiskState::Diskless;
+        let is_stuck = |copy: &&Replica| copy.is_current && (copy.is_unverified || copy.reports(has_failed));
+        let current = self.replicas.copies.iter().find(is_stuck)?;
         let other = self.replicas.beside(current.node())?;
         // Two working copies meet within seconds.
         let (present, absent) = [(current, other), (other, current)].into_iter().find(|(present, absent)| {
-            let has_failed = |status: &Status| status.disk == DiskState::Diskless;
             is_ready(present.node())
                 && !present.is_trusted()
                 && present.reports(|status| matches!(status.disk, DiskState::UpToDate | DiskState::Outdated))
@@ -248,7 +248,7 @@ impl Volume {
             (Some(percent), _) => format!("is being repaired, {percent}% done"),
             (_, Some((node, error))) => format!("cannot follow (node {node}: {error})"),
             _ if other.member.stamp.is_none() => "is being created".into(),
-            _ if !other.is_current && best.reports(Status::is_in_sync) => "is being checked".into(),
+            _ if !other.is_current && best.reports(Status::is_in_sync) => "is being checked after its repair".into(),
             // Without a writer, neither of two copies that have lost each other becomes outdated.
             _ if other.is_current && !best.reports(|status| !status.link.is_connected()) => return None,
             _ => format!("is not connected to that on node {}, on TCP port {}", best.node(), replicas.port),

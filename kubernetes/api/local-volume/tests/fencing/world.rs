@@ -28,6 +28,8 @@ pub struct Node {
     /// A grant that it has yet to act on.
     granted: Option<Request>,
     may_attach: bool,
+    /// Whether it has begun a comparison, and has not lost its link since.
+    is_comparing: bool,
 }
 
 #[derive(Debug)]
@@ -115,6 +117,8 @@ impl World {
         other.bitmap.extend(&one.unflushed);
         one.lose_peer();
         other.lose_peer();
+        self.nodes[node].is_comparing = false;
+        self.nodes[peer].is_comparing = false;
     }
 
     fn follow(&mut self, node: usize) {
@@ -139,6 +143,7 @@ impl World {
         node.awaited = None;
         node.granted = None;
         node.may_attach = false;
+        node.is_comparing = false;
     }
 
     pub fn power_off(&mut self, node: usize) {
@@ -337,7 +342,7 @@ impl World {
         } else if std::mem::take(&mut own.may_attach) {
             copy.attach();
         } else {
-            let was_ahead = copy.was_peer_outdated && !copy.was_connected;
+            let was_ahead = (copy.was_peer_outdated || copy.has_new_id) && !copy.was_connected;
             self.send(node, Request::Attach { was_ahead });
         }
     }
@@ -363,9 +368,20 @@ impl World {
         let copy = self.nodes[node].copy.clone().unwrap();
         let demand = if self.nodes[node].has_pod { Demand::Pods } else { Demand::None };
         let device = &Device { differing_bytes: copy.bitmap.len() as u64, ..copy.device.clone() };
+        let status = Status::of(device, demand);
+        if device.link != Link::Comparing && std::mem::take(&mut self.nodes[node].is_comparing) && status.is_in_sync() {
+            return self.send(node, Request::Compared { differing_bytes: device.differing_bytes });
+        }
         let replicas = &known.replicas;
-        let situation =
-            Situation { node: NAMES[node], home: &known.home.node, replicas, device, demand, is_comparison_due: false };
+        let situation = Situation {
+            node: NAMES[node],
+            home: &known.home.node,
+            replicas,
+            device,
+            demand,
+            is_turn: true,
+            is_comparison_old: false,
+        };
         let wanted = replicas.beside(NAMES[node]).and_then(|other| other.member.stamp);
         if !situation.is_abandoned() && (situation.may_connect() || copy.peer.is_some()) && copy.peer != wanted {
             let was_alone = copy.peer.is_none();
@@ -380,7 +396,6 @@ impl World {
                 return;
             }
         }
-        let status = Status::of(device, demand);
         let step = situation.next(&status);
         let is_lost = device.disk == DiskState::Diskless && !device.is_primary;
         if step == Step::Abandon || (is_lost && matches!(step, Step::Rest | Step::Wait(_))) {
@@ -389,7 +404,8 @@ impl World {
         if step == Step::Compare {
             let Some(peer) = self.peer_of(node) else { return };
             self.pair(node, peer).into_iter().for_each(|copy| copy.device.link = Link::Comparing);
-            return self.send(node, Request::Report(Status { link: Link::Comparing, ..status }));
+            self.nodes[node].is_comparing = true;
+            return;
         }
         // The peer gets the barrier of the last write long before the writer has ended.
         if let Some(peer) = self.peer_of(node).filter(|_| step == Step::Demote) {

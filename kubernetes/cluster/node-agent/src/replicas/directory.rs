@@ -125,7 +125,7 @@ impl Worker {
             Some(device) if device.is_primary && device.disk == DiskState::UpToDate => Ok(false),
             device => {
                 device.iter().try_for_each(Device::remove)?;
-                make_original(&data.path).map(|()| true)
+                make_original(&data.path)
             }
         };
         Ok(Some(Request::Created { stamp, is_original: self.on_device(prepare).await? }))
@@ -158,7 +158,8 @@ impl Worker {
     }
 }
 
-fn make_original(directory: &Path) -> io::Result<()> {
+/// Returns whether the new metadata marks all written blocks.
+fn make_original(directory: &Path) -> io::Result<bool> {
     drbd::check()?;
     let [file, former] = [image::FILE, image::METADATA].map(|name| directory.join(name));
     if former.try_exists()? && metadata::disk_state(&former)? == DiskState::Inconsistent {
@@ -167,5 +168,7 @@ fn make_original(directory: &Path) -> io::Result<()> {
             directory.display()
         )));
     }
-    metadata::create(&former, file.metadata()?.len(), Content::Original(&file))
+    let bytes = file.metadata()?.len();
+    metadata::create(&former, bytes, Content::Original(&file))?;
+    Ok(bytes <= metadata::MARKED_BYTES_MAX)
 }

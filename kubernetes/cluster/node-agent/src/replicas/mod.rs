@@ -56,6 +56,8 @@ struct Shared {
     versions: watch::Sender<Versions>,
     /// The volumes whose resources have changed.
     events: broadcast::Sender<String>,
+    /// The volumes whose connections have changed.
+    link_events: broadcast::Sender<String>,
 }
 
 /// A resource is named after its directory, so a new generation never meets the device of the former one.
@@ -77,6 +79,7 @@ pub(crate) async fn run(client: Client, node: String, volumes: LocalVolumes) -> 
         guard: Mutex::default(),
         versions: watch::Sender::default(),
         events: broadcast::Sender::new(EVENTS_MAX),
+        link_events: broadcast::Sender::new(EVENTS_MAX),
     });
     tokio::select! {
         never = poll(&shared) => never,
@@ -131,7 +134,7 @@ async fn supervise(shared: &Arc<Shared>) -> Infallible {
             continue;
         }
         if drbd::is_loaded() && events.as_ref().is_none_or(|events| events.is_finished()) {
-            events = Some(AbortOnDropHandle::new(host::task::spawn(follow_events(shared.events.clone()))));
+            events = Some(AbortOnDropHandle::new(host::task::spawn(follow_events(shared.clone()))));
         }
         tracker.set(Vec::from_iter(shared.guard.lock().await.restore().await.err().map(|error| error.to_string())));
         tokio::select! {
@@ -143,7 +146,7 @@ async fn supervise(shared: &Arc<Shared>) -> Infallible {
 }
 
 /// The program begins with a line for each resource, so no change before its start is missed.
-async fn follow_events(events: broadcast::Sender<String>) -> io::Result<()> {
+async fn follow_events(shared: Arc<Shared>) -> io::Result<()> {
     let mut command = tokio::process::Command::from(drbd::events());
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;
@@ -151,7 +154,10 @@ async fn follow_events(events: broadcast::Sender<String>) -> io::Result<()> {
     while let Some(line) = lines.next_line().await? {
         if let Some(volume) = drbd::subject(&line).and_then(volume_of) {
             // There may be no worker.
-            let _ = events.send(volume.to_owned());
+            if drbd::is_about_link(&line) {
+                let _ = shared.link_events.send(volume.to_owned());
+            }
+            let _ = shared.events.send(volume.to_owned());
         }
     }
     Ok(())

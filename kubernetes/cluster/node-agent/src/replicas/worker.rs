@@ -19,7 +19,7 @@ use local_volume::{
     replicas::{Demand, Device, Request, Situation, Status, Step},
 };
 use tokio::{
-    sync::broadcast,
+    sync::broadcast::{self, error::TryRecvError},
     time::{Instant, sleep},
 };
 use tracing::{info, warn};
@@ -56,6 +56,8 @@ pub(super) struct Worker {
     pub grow_after: Instant,
     /// What is wrong besides the device's state.
     pub trouble: Option<String>,
+    /// While a comparison that this worker has begun is unreported, the changes of links since then.
+    comparison: Option<broadcast::Receiver<String>>,
     barred: Option<Barred>,
 }
 
@@ -95,6 +97,7 @@ impl Worker {
             repair_after: Instant::now(),
             grow_after: Instant::now(),
             trouble: None,
+            comparison: None,
             barred: None,
         }
     }
@@ -195,6 +198,9 @@ impl Worker {
         device: &Device,
         is_turn: bool,
     ) -> anyhow::Result<Next> {
+        if self.report_comparison(device).await? {
+            return Ok(Next::Again);
+        }
         let shared = self.shared.clone();
         let demand = shared.volumes.demand(&self.volume).await?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -205,7 +211,8 @@ impl Worker {
             replicas: &assignment.replicas,
             device,
             demand,
-            is_comparison_due: is_turn && age >= COMPARISON_INTERVAL.as_secs(),
+            is_turn,
+            is_comparison_old: age >= COMPARISON_INTERVAL.as_secs(),
         };
         if !situation.is_abandoned() && self.maintain(assignment, found, &situation).await? {
             return Ok(Next::Again);
@@ -223,7 +230,7 @@ impl Worker {
             self.reattach(device).await?;
         }
         if situation.must_flush() && matches!(step, Step::Ask(_) | Step::Promote) {
-            self.flush(found).await?;
+            self.flush(found, device).await?;
         }
         match step {
             Step::Rest => {
@@ -240,17 +247,44 @@ impl Worker {
             Step::Demote => self.change(device, Device::demote).await?,
             Step::Abandon => self.abandon(device).await?,
             Step::Compare => {
+                let link_events = self.shared.link_events.subscribe();
                 self.change(device, Device::compare).await?;
-                // A small volume may be through before the next look.
-                self.ask(Request::Report(Status { link: Link::Comparing, ..status })).await?;
+                self.comparison = Some(link_events);
             }
         }
         Ok(Next::Again)
     }
 
-    async fn flush(&self, found: &Found) -> io::Result<()> {
+    /// Returns whether it has reported the end of a comparison. One that loses its link ends early, and then looks the same.
+    async fn report_comparison(&mut self, device: &Device) -> anyhow::Result<bool> {
+        let Some(mut link_events) = self.comparison.take() else { return Ok(false) };
+        loop {
+            match link_events.try_recv() {
+                Err(TryRecvError::Empty) => break,
+                Ok(volume) if volume != self.volume => {}
+                _ => return Ok(false),
+            }
+        }
+        if !Status::of(device, Demand::None).is_in_sync() {
+            return Ok(false);
+        }
+        self.comparison = Some(link_events);
+        if device.link == Link::Comparing {
+            return Ok(false);
+        }
+        self.ask(Request::Compared { differing_bytes: device.differing_bytes }).await?;
+        self.comparison = None;
+        Ok(true)
+    }
+
+    /// DRBD notices a failed disk only when it uses it, so it is told.
+    async fn flush(&self, found: &Found, device: &Device) -> io::Result<()> {
         let file = found.path.join(image::FILE);
-        self.on_device(move || block_device::image::flush(&file)).await
+        let flushed = self.on_device(move || block_device::image::flush(&file)).await;
+        if flushed.is_err() {
+            self.change(device, Device::detach).await?;
+        }
+        flushed
     }
 
     async fn request(
@@ -271,7 +305,7 @@ impl Worker {
                 if !device.is_primary {
                     // The former primary may have written since the last flush.
                     self.change(device, Device::disconnect).await?;
-                    self.flush(found).await?;
+                    self.flush(found, device).await?;
                 }
                 self.change(device, Device::go_alone).await?;
                 info!(volume = self.volume, "this node's copy of a volume goes on alone");

@@ -6,7 +6,7 @@ use api_types::{
     core::{PersistentVolume, Secret},
     meta::ObjectMeta,
 };
-use local_volume::state::Volume;
+use local_volume::{replicas::Repair, state::Volume};
 use node_agent::volumes::protocol::{Assignment, POLL_TIME, ReplicaAnswer, ReplicaRequest, Versions};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, timeout_at};
@@ -74,7 +74,7 @@ impl Endpoint {
 
     fn announce(&self, before: &Volume, after: &Volume) {
         let [was, is] = [before, after].map(|volume| &volume.replicas);
-        if is.compared_at != was.compared_at && is.differed > 0 {
+        if is.compared_at != was.compared_at && is.differed > 0 && was.repair != Repair::Interrupted {
             let differed = size(is.differed);
             let message =
                 format!("the copies differed in {differed}, which node {} overwrites with its own", after.home.node);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api_types::core::Pod;
 use local_volume::{
-    replicas::{DiskState, Link, Replica, Status},
+    replicas::{DiskState, Replica, Status},
     state::Volume,
 };
 
@@ -79,8 +79,8 @@ fn rebuild(volume: &mut Volume, cluster: &Cluster, now: i64) {
     let home = volume.home.node.clone();
     let other = volume.replicas.beside(&home).cloned();
     let first = volume.replicas.on(&home).filter(|first| first.is_trusted() && cluster.working_node(&home).is_ok());
-    let is_syncing =
-        first.is_some_and(|first| first.reports(|status| matches!(status.link, Link::Syncing | Link::Comparing)));
+    let is_linked = |status: &Status| status.link.is_connected() && status.peer_disk != DiskState::Diskless;
+    let is_syncing = first.is_some_and(|first| first.reports(is_linked));
     let is_whole = first.is_some_and(|first| first.reports(|status| status.disk == DiskState::UpToDate));
     let is_well = |other: &Replica| cluster.working_node(other.node()).is_ok() && (other.is_current || is_syncing);
     if first.is_none() || !volume.has_directory || other.as_ref().is_some_and(is_well) {
