@@ -11,8 +11,9 @@
 //! | [`heap`], [`metrics`] | what only a program can measure |
 //!
 //! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`. As
-//! `rudder volume-worker` it is the child that reads and writes the backups of volumes. As `rudder-dev-cleaner` it
-//! removes the directory of `rudder dev`, and as `rudder-dev-etcd` it is the store of `rudder dev --envtest`.
+//! `rudder volume-worker` it is the child that reads and writes the backups of volumes, and as
+//! `rudder upgrade-trial` it watches over a new program. As `rudder-dev-cleaner` it removes the directory of
+//! `rudder dev`, and as `rudder-dev-etcd` it is the store of `rudder dev --envtest`.
 
 mod allocator;
 mod cli;
@@ -28,6 +29,8 @@ mod worker;
 
 use std::process::ExitCode;
 
+use cluster_config::data_dir::DataDir;
+use maintenance::node::trial;
 use node_agent::{node, volumes};
 use standalone::Component;
 
@@ -48,6 +51,11 @@ fn main() -> ExitCode {
     }
     if arguments.get(1..).is_some_and(|arguments| arguments == [volumes::worker::ARGUMENT]) {
         volumes::worker::main();
+    }
+    if let [_, command, data_dir] = &arguments[..]
+        && command == trial::COMMAND
+    {
+        return process::run_with_own_signals("info", trial::supervise(&DataDir::at(data_dir.as_ref())));
     }
     if arguments == [ingress::process::PROGRAM] {
         // SAFETY: the process has one thread so far.

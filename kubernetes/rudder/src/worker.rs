@@ -12,7 +12,10 @@ use node_agent::{
     join::membership::Membership,
     keys::worker::Worker,
     machine,
-    node::{Clients, Node, readiness::Startup},
+    node::{
+        Clients, Node,
+        readiness::{Startup, WORKER_STATUS},
+    },
     version,
 };
 use tokio_util::sync::CancellationToken;
@@ -32,7 +35,7 @@ pub async fn run(
         let balancer = Balancer::new(&data_dir, &membership.server)?;
         node.kubelet_extension = Some(balancer.announcement_handler());
         let kubelet = membership.kubelet(&data_dir, &node);
-        if run_node(&node, &balancer, &kubelet, &membership.server, &mut keys, stop).await? {
+        if run_node(&node, &balancer, &kubelet, &membership.server, &data_dir, &mut keys, stop).await? {
             let moved = Node::new(membership.name.clone(), membership.ranges.clone(), options);
             node = moved.context("the node's address has changed")?;
         }
@@ -46,6 +49,7 @@ async fn run_node(
     balancer: &Balancer,
     kubelet: &kubelet::Options,
     server: &str,
+    data_dir: &DataDir,
     keys: &mut Worker,
     stop: &CancellationToken,
 ) -> anyhow::Result<bool> {
@@ -65,6 +69,7 @@ async fn run_node(
     let address = if kubelet.address.is_unspecified() { node.address } else { kubelet.address };
     balancer.start(&mut supervisor, (address, kubelet.port).into());
     node.start(&mut supervisor, clients, kubelet.clone())?;
+    maintenance::node::start(&mut supervisor, &client, &node.name, data_dir, &crate::version::RUDDER);
     let has_moved = tokio::select! {
         () = stop.cancelled() => {
             tracing::info!("stopping; containers keep running");
@@ -90,7 +95,7 @@ async fn announce(client: &Client, name: &str, startup: &Startup, server: &str) 
     {
         tracing::warn!(%error, "the node could not report its version");
     }
-    let status = format!("{name} is a node of the cluster at {server}.");
+    let status = format!("{name} {WORKER_STATUS} {server}.");
     systemd::notify_started(&status);
     // A closed standard output must not stop the node.
     let _ = writeln!(std::io::stdout(), "\n{status}\n");

@@ -6,10 +6,10 @@ use anyhow::Context as _;
 use host::files;
 use tokio::process::Command;
 
-const UNIT: &str = "rudder.service";
+pub const UNIT: &str = "rudder.service";
 const UNIT_FILE: &str = "/usr/lib/systemd/system/rudder.service";
 const CONTAINERD: &str = "containerd.service";
-const PROGRAM: &str = "/usr/bin/rudder";
+pub const PROGRAM: &str = "/usr/bin/rudder";
 const SETTINGS: &str = "/etc/default/rudder";
 /// Makes the unit run `rudder join`.
 const DROP_IN: &str = "/etc/systemd/system/rudder.service.d/join.conf";

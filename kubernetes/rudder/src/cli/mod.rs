@@ -17,6 +17,7 @@ mod image;
 mod ingress_migration;
 mod join;
 mod kubeconfig;
+mod maintenance;
 mod member;
 mod output;
 mod parse;
@@ -77,6 +78,7 @@ impl CommandLine {
             None | Some(Command::Join(_) | Command::Leave(_) | Command::Member(_) | Command::Reset(_)) => true,
             Some(Command::Adopt(_) | Command::Token(_) | Command::Kubeconfig(_) | Command::Image(_)) => true,
             Some(Command::Credentials(_) | Command::ReplaceAuthority { .. }) => true,
+            Some(Command::Upgrade(_) | Command::Reboot(_)) => true,
             _ => false,
         }
     }
@@ -105,6 +107,12 @@ pub enum Command {
     /// Lists and removes servers, and recovers a cluster that has lost their majority.
     #[command(subcommand)]
     Member(member::Command),
+    /// Upgrades every machine, or takes it back by one release.
+    ///
+    /// A machine runs the new program before it installs it, and goes back by itself unless that becomes ready.
+    Upgrade(maintenance::UpgradeOptions),
+    /// Drains and reboots machines, one at a time.
+    Reboot(maintenance::RebootOptions),
     /// Removes the pods, the network and the cluster's data from this machine.
     #[command(mut_args = hide_unused)]
     Reset(ResetOptions),
@@ -229,6 +237,8 @@ pub fn run() -> ExitCode {
         Some(Command::Adopt(options)) => {
             process::run("warn", |stop| async move { member::adopt(&options, &stop).await })
         }
+        Some(Command::Upgrade(options)) => process::run("warn", |stop| maintenance::upgrade(options, stop)),
+        Some(Command::Reboot(options)) => process::run("warn", |stop| maintenance::reboot(options, stop)),
         Some(Command::Member(command)) => process::run("warn", |stop| member::run(command, stop)),
         Some(Command::Reset(options)) => {
             // The default level is a server's. A command says what it does in its output.

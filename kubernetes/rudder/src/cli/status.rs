@@ -16,7 +16,7 @@ use crate::{process::Ending, version};
 #[group(skip)]
 pub struct Options {
     #[command(flatten)]
-    data: DataOptions,
+    checks: Checks,
 
     #[command(flatten)]
     output: Output,
@@ -24,6 +24,14 @@ pub struct Options {
     /// How long a server or the store may take to answer.
     #[arg(long, default_value = "3s", value_parser = parse_timeout)]
     timeout: Duration,
+}
+
+/// The settings that the checks depend on.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct Checks {
+    #[command(flatten)]
+    data: DataOptions,
 
     /// The server's directory of backups, which is read while it is stopped. [default: <data-dir>/backups]
     #[arg(long, env = "RUDDER_BACKUP_DIR")]
@@ -39,9 +47,19 @@ fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
     flags::duration(text).filter(|timeout| range.contains(timeout)).ok_or("between 1ms and 1h, as in 10s")
 }
 
+impl Checks {
+    pub fn data_dir(&self) -> DataDir {
+        DataDir::at(&self.data.data_dir)
+    }
+
+    pub async fn read(&self, timeout: Duration) -> anyhow::Result<status::Report> {
+        let Self { backup_dir, backup_s3_interval, .. } = self.clone();
+        let options = status::Options { timeout, backup_dir, backup_s3_interval };
+        status::read(&self.data_dir(), &options, &version::WITH_KUBERNETES).await
+    }
+}
+
 pub async fn run(options: Options) -> anyhow::Result<Ending> {
-    let Options { data, output, timeout, backup_dir, backup_s3_interval } = options;
-    let options = status::Options { timeout, backup_dir, backup_s3_interval };
-    let report = status::read(&DataDir::at(&data.data_dir), &options, &version::WITH_KUBERNETES).await?;
-    output.finish(&report, status::render, report.result)
+    let report = options.checks.read(options.timeout).await?;
+    options.output.finish(&report, status::render, report.result)
 }

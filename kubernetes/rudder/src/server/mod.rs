@@ -39,7 +39,11 @@ use control_plane::{
 };
 use credentials::{certificates::Keys, key_files};
 use host::{files, supervisor::Supervisor, systemd};
-use node_agent::{balancer::announcement::AddressAnnouncer, node::readiness::Startup, wireguard};
+use node_agent::{
+    balancer::announcement::AddressAnnouncer,
+    node::readiness::{SERVER_STATUS, Startup},
+    wireguard,
+};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -192,6 +196,7 @@ async fn serve(
         &version::RUDDER,
         StoreSupport::READ_BACKUP_TARGET,
     );
+    let endpoint = maintenance::transfer::serve(data_dir, &node.name, &client, endpoint);
     server.serve_prefix(membership::protocol::PREFIX, endpoint);
     let start_backups = support.serve_backups(&server, &client, &lineage);
     node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
@@ -213,6 +218,8 @@ async fn serve(
     let leader =
         components::start(&mut supervisor, options, &node, &loopback, &credentials, &client, (&server, local.store()))?;
     start_backups(&mut supervisor, &leader);
+    maintenance::controller::start(&mut supervisor, &leader, &client, data_dir, options.reboot_window.clone());
+    maintenance::node::start(&mut supervisor, &client, &node.name, data_dir, &version::RUDDER);
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
@@ -267,7 +274,7 @@ async fn announce(
 ) -> std::convert::Infallible {
     startup.ready(&client, name).await;
     first_backup.await;
-    systemd::notify_started("The cluster is ready");
+    systemd::notify_started(SERVER_STATUS);
     // A closed standard output must not stop the cluster.
     let _ = writeln!(io::stdout(), "\nThe cluster is ready. {}", kubectl::first_steps(kubeconfig));
     std::future::pending().await

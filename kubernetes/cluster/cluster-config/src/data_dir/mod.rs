@@ -242,6 +242,11 @@ impl DataDir {
         self.0.join("disk-reserve")
     }
 
+    /// The packages of an upgrade, and how far this machine is in it.
+    pub fn upgrades(&self) -> PathBuf {
+        self.0.join("upgrade")
+    }
+
     pub fn lock_file(&self) -> PathBuf {
         self.0.join("rudder.lock")
     }

@@ -27,6 +27,9 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         kubelet::remove_tree(&entry)?;
     }
     remove_if_empty(&data_dir.store());
+    if data_dir.upgrades().exists() {
+        kubelet::remove_tree(&data_dir.upgrades())?;
+    }
     for file in data_dir.store_tls() {
         remove(&file)?;
         file.parent().into_iter().for_each(remove_if_empty);

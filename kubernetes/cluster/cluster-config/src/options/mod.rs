@@ -7,6 +7,7 @@ pub mod parts;
 #[cfg(feature = "embedded-store")]
 pub mod s3_location;
 pub mod virtual_ip;
+pub mod window;
 mod wireguard;
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
@@ -159,6 +160,11 @@ pub struct ClusterOptions {
     #[arg(long, env = "RUDDER_VOLUME_TRASH", default_value = "24h", value_parser = parse_duration)]
     #[arg(value_name = "DURATION")]
     pub volume_trash: Duration,
+
+    /// When the machines that have /run/reboot-required are drained and rebooted, as in "Sun 03:00-05:00". A time zone
+    /// may follow.
+    #[arg(long, env = "RUDDER_REBOOT_WINDOW", value_name = "WINDOW")]
+    pub reboot_window: Option<window::Window>,
 
     #[command(flatten)]
     pub store: StoreOptions,

@@ -15,6 +15,11 @@ use tokio::time::timeout;
 /// down must not hold up the machine's boot.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The unit's status text once the node is Ready, and a part of that on a worker. The previous release looks for them
+/// during an upgrade, so they must not change.
+pub const SERVER_STATUS: &str = "The cluster is ready";
+pub const WORKER_STATUS: &str = "is a node of the cluster at";
+
 /// One startup of the node. A Ready condition that is older than it is stale.
 pub struct Startup {
     pub began: Time,

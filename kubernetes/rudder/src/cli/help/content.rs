@@ -5,7 +5,7 @@ use clap::Arg;
 /// A command that is in no group is listed under "Other commands".
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Development and tests", &["dev", "image"]),
-    ("Machines", &["join", "token", "member", "leave", "adopt", "reset", "check-config"]),
+    ("Machines", &["join", "token", "member", "upgrade", "reboot", "leave", "adopt", "reset", "check-config"]),
     ("Troubleshooting", &["status", "doctor", "why", "console"]),
     ("Backups and history", &["backup", "restore", "history", "undelete", "volume"]),
     ("Credentials", &["kubeconfig", "certificates", "encrypt-secrets", "rotate", "replace-authority"]),
@@ -41,6 +41,7 @@ const FLAG_GROUPS: &[(&str, &[&str])] = &[
             "scheduler-",
             "manifests-",
             "volume-",
+            "reboot-",
             "disable",
             "change-disabled",
         ],
@@ -173,6 +174,20 @@ pub const EXAMPLES: &[(&str, &str)] = &[
   rudder volume restore data -n shop --to 2026-11-21T18:00:00Z
   # Before m2 is retired. The claims of one pod move together
   rudder volume move data uploads -n shop --to m3",
+    ),
+    (
+        "rudder upgrade",
+        "  rudder upgrade ./rudder_0.6.0-1_amd64.deb --dry-run
+  # For machines of several kinds, a directory with the release's files
+  rudder upgrade ./release
+  # Show the progress again
+  rudder upgrade",
+    ),
+    (
+        "rudder reboot",
+        "  # The machines that have /run/reboot-required
+  rudder reboot
+  rudder reboot m2 m3 --dry-run",
     ),
     (
         "rudder kubeconfig",
