@@ -1,9 +1,9 @@
 //! What `rudder status` and `rudder doctor` report: findings with their cure.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Of a finding, a check or a whole report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Skipped,
@@ -77,7 +77,7 @@ pub(crate) fn tally<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Stri
     format!("{}, {}.\n", count(errors.len(), "error"), count(warnings.len(), "warning"))
 }
 
-pub(crate) fn count(number: usize, noun: &str) -> String {
+pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 

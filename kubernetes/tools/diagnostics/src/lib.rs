@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`doctor`] | `rudder doctor`: a machine, before or after the start |
-//! | [`status`] | `rudder status`: the cluster as this machine sees it |
+//! | [`status`] | `rudder status`: the cluster as this machine sees it. Notifications run the same checks |
 //! | [`config_check`] | `rudder check-config`, and the same checks before a start |
 //! | `failures` | what this node keeps retrying, for both |
 //! | [`findings`] | a problem with its cure |

@@ -2,6 +2,7 @@
 
 mod acme;
 mod class;
+mod expiry;
 mod gateway;
 mod service;
 mod status;
@@ -49,6 +50,7 @@ pub fn run(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static,
             gateways: gateway::Writer::new(client.clone()),
             warnings: Warnings::start(client.clone(), issuer.warnings.subscribe()),
             issuer,
+            expiry: expiry::Metrics,
             nodes: Watched::new(client.informer()).await,
             client,
             has_cloud,
@@ -113,6 +115,7 @@ struct Controller {
     objects: Objects,
     gateways: gateway::Writer,
     issuer: acme::Issuer,
+    expiry: expiry::Metrics,
     nodes: Watched<Node>,
     /// Present while an Ingress or a Gateway of ours exists.
     sources: Option<Sources>,
@@ -150,6 +153,7 @@ impl Controller {
         };
         // What is not loaded yet wakes the controller when it is.
         let Some(mut plan) = plan else { return results.into_iter().collect() };
+        self.expiry.update(&plan);
         let nodes = self.nodes.cache.list("");
         results.push(self.write_record(&plan).await);
         if let Some(copies) = &self.copies {

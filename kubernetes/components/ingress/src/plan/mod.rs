@@ -100,6 +100,8 @@ pub struct Plan {
     /// See [`Settings::published`].
     pub published: Vec<String>,
     pub problems: Vec<Problem>,
+    /// By name, when the certificates expire that are in their last days or beyond.
+    pub running_out: BTreeMap<String, i64>,
     pub gateway: gateway::Outcome,
     pub bundles: gateway::Bundles,
     pub acme: acme::Outcome,
@@ -148,6 +150,9 @@ impl Plan {
     pub fn certificate(&mut self, key: &Key, checked: &Checked) -> String {
         let name = key.to_string();
         self.config.certificates.entry(name.clone()).or_insert_with(|| checked.pem.clone());
+        if checked.is_running_out() {
+            self.running_out.insert(name.clone(), checked.validity.end);
+        }
         name
     }
 

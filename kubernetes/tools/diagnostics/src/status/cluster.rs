@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{
+    checks::{Check, Checks},
     machine::{Machine, Role},
     nodes::Nodes,
     store::{Embedded, Store},
@@ -161,12 +162,20 @@ impl Cluster {
         })
     }
 
-    pub fn findings(&self, machine: &Machine) -> Vec<Finding> {
-        let mut findings = self.store.as_ref().map_or_else(Vec::new, |store| store.findings(&self.servers));
+    pub(super) fn check(&self, machine: &Machine, checks: &mut Checks) {
+        if let Some(store) = &self.store {
+            store.check(&self.servers, checks);
+        }
         let has_lost_quorum = self.store.as_ref().is_some_and(|store| !store.has_quorum);
         let is_served = self.servers.iter().any(|server| server.status == Health::Ready);
-        findings.extend(self.split());
-        findings.extend(self.servers.iter().filter_map(Server::stall));
+        if let Some(finding) = self.split() {
+            checks.add(Check::SERVERS, "", "split", finding);
+        }
+        for server in &self.servers {
+            if let Some(finding) = server.stall() {
+                checks.add(Check::STALLS, server.label(), "", finding);
+            }
+        }
         for server in &self.servers {
             let name = server.label();
             let cause = server.error.as_deref().unwrap_or_default();
@@ -193,24 +202,31 @@ impl Cluster {
                         .to_owned(),
                 ),
             };
-            findings.push(Finding::new(severity, message, cure));
+            checks.add(Check::SERVERS, name, "", Finding::new(severity, message, cure));
         }
         if self.servers.is_empty() {
             let path = machine.data_dir.node_conf();
-            findings.push(Finding::error(format!("{} is unusable", path.display()), "join again with a new token"));
+            let message = format!("{} is unusable", path.display());
+            checks.findings.push(Finding::error(message, "join again with a new token"));
         }
         match &self.nodes {
-            Some(Ok(nodes)) => findings.extend(nodes.findings(machine)),
-            Some(Err(error)) => findings.push(Finding::warning(
-                format!("the nodes could not be listed: {error}"),
-                match error.contains("forbidden") {
+            Some(Ok(nodes)) => nodes.check(machine, checks),
+            Some(Err(error)) => {
+                let cure = match error.contains("forbidden") {
                     true => "restore the role or binding that gives this machine's credentials that permission",
                     false => "try a longer --timeout, or `kubectl get nodes`",
-                },
-            )),
+                };
+                let finding = Finding::warning(format!("the nodes could not be listed: {error}"), cure);
+                checks.add(Check::NODES, "", "list", finding);
+            }
             None => {}
         }
-        findings
+        // Otherwise some servers, or their names, may be unknown.
+        if self.store.as_ref().is_some_and(|store| store.has_quorum) && matches!(self.nodes, Some(Ok(_))) {
+            checks.complete(Check::SERVERS);
+            let silent = self.servers.iter().filter(|server| server.version.is_none());
+            checks.complete_except(Check::STALLS, silent.map(Server::label));
+        }
     }
 }
 

@@ -17,6 +17,10 @@ use host::files;
 use node_agent::balancer;
 use serde::Serialize;
 
+use super::{
+    checks::{Check, Checks},
+    space,
+};
 use crate::{findings::Finding, full_disks};
 
 const START_CURE: &str = "`systemctl start rudder`. If it stops again, see `journalctl -u rudder` and `rudder doctor`";
@@ -96,14 +100,21 @@ impl Machine {
         config.connect()
     }
 
-    /// A full disk, and why `rudder` does not run.
-    pub fn findings(&self) -> Vec<Finding> {
+    /// The disk of the data directory, and why `rudder` does not run.
+    pub(super) fn check(&self, checks: &mut Checks) {
         let full = full_disks::of_data_dir(&self.data_dir);
         let mut stopped = self.why_stopped();
         if let Some(stopped) = stopped.as_mut().filter(|it| full.is_some() && it.cure == START_CURE) {
             stopped.cure = "make room on its disk first".into();
         }
-        full.into_iter().chain(stopped).collect()
+        let filling = space::of_data_dir(&self.data_dir);
+        if filling.is_ok() {
+            checks.complete(Check::DATA_DISK);
+        }
+        if let Some(finding) = full.or(filling.ok().flatten()) {
+            checks.add(Check::DATA_DISK, "", "", finding);
+        }
+        checks.findings.extend(stopped);
     }
 
     fn why_stopped(&self) -> Option<Finding> {

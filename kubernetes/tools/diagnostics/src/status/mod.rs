@@ -3,20 +3,28 @@
 //! | module | job |
 //! |---|---|
 //! | [`screen`] | the text |
+//! | [`checks`], [`volume_problems`] | the findings, and the same as problems that can be followed over time |
+//! | [`metrics`] | what the servers say of themselves |
 //! | [`cluster`] | asks the servers, and finds what is wrong with them |
-//! | [`store`], [`nodes`], [`backups`], [`volumes`], [`certificates`], [`refusals`] | one part of the report each, with its findings |
+//! | [`store`], [`nodes`], [`backups`], [`volumes`], [`certificates`], [`refusals`], [`space`], [`sites`] | one part of the report each, with its findings |
 //! | [`workloads`] | the problems that `rudder why` finds, and this node's DNS server |
 //! | [`machine`] | this machine's role, process and credentials, from its data directory |
 
 #[cfg(feature = "embedded-store")]
 mod backups;
 pub(crate) mod certificates;
+mod checks;
 pub(crate) mod cluster;
 pub(crate) mod machine;
+mod metrics;
 mod nodes;
 mod refusals;
 mod screen;
+mod sites;
+mod space;
 mod store;
+#[cfg(feature = "embedded-store")]
+mod volume_problems;
 #[cfg(feature = "embedded-store")]
 mod volumes;
 mod workloads;
@@ -24,17 +32,22 @@ mod workloads;
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::Context as _;
-use cluster_config::data_dir::{DataDir, listing::Certificate};
+use cluster_config::{
+    data_dir::{DataDir, listing::Certificate},
+    options::ClusterOptions,
+};
 use host::privileges;
-use http::Method;
 use serde::Serialize;
 use time::OffsetDateTime;
-use tokio::time::timeout;
 
-pub use self::screen::render;
 use self::{
-    cluster::{Cluster, Health, Server},
+    checks::{Check, Checks},
+    cluster::{Cluster, Server},
     machine::{Machine, Role},
+};
+pub use self::{
+    checks::{Observation, ProblemId, Scope},
+    screen::render,
 };
 use crate::{
     failures,
@@ -42,12 +55,29 @@ use crate::{
     full_disks,
 };
 
+/// The note of a cluster without a backup target.
+const ONLY_LOCAL: &str = "the cluster's only backups are on the disks of its own servers";
+
 pub struct Options {
     /// How long a server or the store may take to answer.
     pub timeout: Duration,
     /// The server's `--backup-dir`.
     pub backup_dir: Option<PathBuf>,
     pub backup_s3_interval: Duration,
+}
+
+impl Options {
+    /// For a running server that checks itself.
+    pub fn of_server(options: &ClusterOptions, timeout: Duration) -> Self {
+        #[cfg(feature = "embedded-store")]
+        let (backup_dir, backup_s3_interval) = {
+            let used = backup::cluster_target::in_use(&options.backup, &DataDir::at(&options.node.data.data_dir));
+            (used.storage.backup_dir, used.backup_s3_interval)
+        };
+        #[cfg(not(feature = "embedded-store"))]
+        let (_, backup_dir, backup_s3_interval) = (options, None, Duration::ZERO);
+        Self { timeout, backup_dir, backup_s3_interval }
+    }
 }
 
 /// A part that this machine cannot know is `None`.
@@ -69,6 +99,8 @@ pub struct Report {
     nodes: Option<nodes::Nodes>,
     workloads: Option<workloads::Workloads>,
     findings: Vec<Finding>,
+    /// They have no effect on `result`.
+    notes: Vec<Finding>,
 }
 
 #[derive(Serialize)]
@@ -105,38 +137,58 @@ struct Volumes {
 /// `version` is this program's.
 pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) -> anyhow::Result<Report> {
     privileges::root()?;
-    let machine = Machine::open(data_dir)?.with_context(|| {
+    let report = examine(open(data_dir)?, options, &mut Checks::default()).await;
+    Ok(Report { version, ..report })
+}
+
+/// Runs the checks of one scope in the process of the server.
+pub async fn observe(data_dir: &DataDir, options: &Options, scope: Scope) -> anyhow::Result<Observation> {
+    let machine = Machine { process: i32::try_from(std::process::id()).ok(), ..open(data_dir)? };
+    let mut checks = Checks::of(scope);
+    examine(machine, options, &mut checks).await;
+    Ok(checks.observation)
+}
+
+fn open(data_dir: &DataDir) -> anyhow::Result<Machine> {
+    Machine::open(data_dir)?.with_context(|| {
         let path = data_dir.path().display();
         format!("--data-dir {path} holds no cluster; `rudder doctor` checks a machine before its first start")
-    })?;
+    })
+}
+
+/// The report takes the findings and the notes out of `checks`, and has no version yet.
+async fn examine(machine: Machine, options: &Options, checks: &mut Checks) -> Report {
     let cluster = Cluster::read(&machine, options.timeout).await;
-    let mut findings = full_disks::of_claims(&kubelet::inspect::claim_disks().await);
-    findings.extend(machine.findings());
-    findings.extend(cluster.findings(&machine));
-    let metrics = metrics(&cluster, options.timeout).await;
-    let refusals = metrics.as_ref().map(|metrics| refusals::read(metrics, OffsetDateTime::now_utc().unix_timestamp()));
-    findings.extend(refusals.iter().flatten().filter_map(refusals::Refusals::finding));
+    // The failures of this node are shown from its files. They are problems by way of its Node, as those of any other.
+    checks.findings.extend(full_disks::of_claims(&kubelet::inspect::claim_disks().await));
+    machine.check(checks);
+    cluster.check(&machine, checks);
+    let asks_others = machine.role == Role::Server && checks.covers(Scope::Cluster);
+    let asked = Vec::from_iter(cluster.servers.iter().filter(|server| server.is_own || asks_others));
+    let pages = metrics::read(&asked, options.timeout).await;
+    let metrics = pages.iter().find(|page| page.is_own).map(|page| page.text.as_str());
+    let now = OffsetDateTime::now_utc().unix_timestamp();
+    let refusals = metrics.map(|metrics| refusals::check(metrics, now, checks));
     #[cfg(feature = "embedded-store")]
-    let (backups, volumes) = {
-        let backups = backups::read(&machine, metrics.as_deref(), options, &mut findings).await;
-        if let (Some(metrics), Some(Ok(nodes))) = (&metrics, &cluster.nodes) {
-            findings.extend(volumes::without_node(metrics, |name| nodes.items.iter().any(|node| node.name == name)));
-        }
-        (backups, metrics.and_then(|metrics| volumes::read(&metrics, &mut findings)))
-    };
+    let (backups, volumes) = (
+        backups::check(&machine, &cluster.servers, &pages, options, checks).await,
+        metrics.and_then(|metrics| check_volumes(metrics, &cluster, checks)),
+    );
     #[cfg(not(feature = "embedded-store"))]
     let (backups, volumes) = (None, None);
-    let certificates = certificates::read(&machine, &mut findings);
+    sites::check(&pages, now, checks);
+    let certificates = check_certificates(&machine, checks);
     if machine.process.is_some() {
-        findings.extend(failures::of_this_machine());
+        checks.findings.extend(failures::of_this_machine());
     }
-    let workloads = workloads::check(&cluster, &machine, options.timeout, &mut findings).await;
+    let workloads = workloads::check(&cluster, &machine, options.timeout, checks).await;
+    let mut findings = std::mem::take(&mut checks.findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    Ok(Report {
+    Report {
         result: Severity::of(&findings),
         name: machine.name,
         role: machine.role,
-        version,
+        version: "",
         pid: machine.process,
         servers: cluster.servers,
         store: cluster.store,
@@ -147,11 +199,29 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
         nodes: cluster.nodes.and_then(Result::ok),
         workloads,
         findings,
-    })
+        notes: std::mem::take(&mut checks.notes),
+    }
 }
 
-async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
-    let own = cluster.servers.iter().find(|server| server.is_own && server.status == Health::Ready)?;
-    let text = timeout(limit, own.client.as_ref()?.request_bytes(Method::GET, "/metrics", None)).await.ok()?.ok()?;
-    String::from_utf8(text.to_vec()).ok()
+#[cfg(feature = "embedded-store")]
+fn check_volumes(metrics: &str, cluster: &Cluster, checks: &mut Checks) -> Option<Volumes> {
+    let mut findings = Vec::new();
+    let volumes = volumes::read(metrics, &mut findings)?;
+    if let Some(Ok(nodes)) = &cluster.nodes {
+        let lost = volumes::without_node(metrics, |name| nodes.items.iter().any(|node| node.name == name));
+        volume_problems::add(checks, Check::VOLUME_NODES, Vec::from_iter(lost), true);
+    }
+    volume_problems::add(checks, Check::VOLUME_BACKUPS, findings, true);
+    Some(volumes)
+}
+
+/// All findings are one problem, so that "expires soon" does not end when the certificate expires.
+fn check_certificates(machine: &Machine, checks: &mut Checks) -> Vec<Certificate> {
+    let mut findings = Vec::new();
+    let certificates = certificates::read(machine, &mut findings);
+    for finding in findings {
+        checks.add(Check::CERTIFICATES, "", "", finding);
+    }
+    checks.complete(Check::CERTIFICATES);
+    certificates
 }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::checks::{Check, Checks};
 use crate::findings::Finding;
 
 /// How long a refusal for lack of memory is a finding.
@@ -17,7 +18,18 @@ pub(super) struct Refusals {
 }
 
 /// `now` is a Unix time.
-pub(super) fn read(metrics: &str, now: i64) -> Vec<Refusals> {
+pub(super) fn check(metrics: &str, now: i64, checks: &mut Checks) -> Vec<Refusals> {
+    let all = read(metrics, now);
+    for refusals in &all {
+        if let Some(finding) = refusals.finding() {
+            checks.add(Check::REFUSALS, "", &refusals.guard, finding);
+        }
+    }
+    checks.complete(Check::REFUSALS);
+    all
+}
+
+fn read(metrics: &str, now: i64) -> Vec<Refusals> {
     let all = by_guard(metrics, "rudder_last_refusal_timestamp_seconds").filter_map(|(guard, last)| {
         let (_, count) = by_guard(metrics, "rudder_refused_requests_total").find(|(other, _)| *other == guard)?;
         Some(Refusals { guard: guard.to_owned(), count, last_age_seconds: (now - last).max(0) })
@@ -34,7 +46,7 @@ fn by_guard<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a st
 
 impl Refusals {
     /// A full store has its own finding, and the other guards also act in a healthy cluster, such as after a restart.
-    pub(super) fn finding(&self) -> Option<Finding> {
+    fn finding(&self) -> Option<Finding> {
         let (what, cure) = match self.guard.as_str() {
             _ if self.last_age_seconds > RECENT_SECONDS => return None,
             "object-memory" => ("new objects", "delete objects in the namespace that its log names, or add memory"),

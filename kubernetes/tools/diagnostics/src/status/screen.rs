@@ -5,7 +5,7 @@ use terminal::table;
 use time::OffsetDateTime;
 
 use super::{
-    Backup, Report, Volumes,
+    Backup, ONLY_LOCAL, Report, Volumes,
     cluster::{Health, Server},
     machine::Role,
     nodes::{Node, Nodes},
@@ -47,12 +47,19 @@ pub fn render(report: &Report) -> String {
     text += &report.nodes.as_ref().map_or_else(|| line("Nodes", "unknown"), nodes);
     text += "\n";
     text.extend(report.findings.iter().map(|finding| finding.render(&format!("{:9}", finding.severity.label()))));
-    text + &conclusion(&report.findings, report.workloads.as_ref())
+    // The advice about backups yields its lines to what is broken, and is no problem itself.
+    let notes = report.notes.iter().filter(|note| note.message != ONLY_LOCAL || report.findings.is_empty());
+    text.extend(notes.map(|note| note.render("note     ")));
+    let has_notes = report.notes.iter().any(|note| note.message != ONLY_LOCAL);
+    text + &conclusion(&report.findings, has_notes, report.workloads.as_ref())
 }
 
 /// The problems of workloads are shown only if the cluster has none, which would be their likely cause.
-fn conclusion(found: &[Finding], workloads: Option<&Workloads>) -> String {
-    let tally = findings::tally(found);
+fn conclusion(found: &[Finding], has_notes: bool, workloads: Option<&Workloads>) -> String {
+    let tally = match found {
+        [] if has_notes => "No errors or warnings, but see the notes above.\n".to_owned(),
+        _ => findings::tally(found),
+    };
     let Some(Workloads { total, problems, checked, not_checked, not_tried }) = workloads else { return tally };
     let others = format!("`rudder why` lists {} in the cluster's objects.\n", count(*total, "problem"));
     if !found.is_empty() {
@@ -70,6 +77,7 @@ fn conclusion(found: &[Finding], workloads: Option<&Workloads>) -> String {
     }
     match (*total, not_checked.is_empty()) {
         (0, true) => text + &tally,
+        (0, false) if has_notes => text + &tally,
         (0, false) => text + "No problems in what could be checked.\n",
         _ => format!("{text}No errors or warnings, but {others}"),
     }

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use super::{
+    checks::{Check, Checks},
     cluster::{Health, Server},
     machine::{Machine, Role},
 };
@@ -145,44 +146,55 @@ impl Store {
         })
     }
 
-    pub fn findings(&self, servers: &[Server]) -> Vec<Finding> {
-        let mut findings = Vec::new();
+    pub(super) fn check(&self, servers: &[Server], checks: &mut Checks) {
         for Endpoint { url, error } in &self.endpoints {
             let Some(error) = error else { continue };
             let cure = "start that member, or correct --etcd-servers and its TLS files";
-            findings.push(Finding::warning(format!("the store at {url} serves no requests: {error}"), cure));
+            let message = format!("the store at {url} serves no requests: {error}");
+            checks.add(
+                Check::STORE,
+                "",
+                &format!("endpoint {}", url.rsplit('@').next().unwrap_or(url)),
+                Finding::warning(message, cure),
+            );
         }
         if !self.has_quorum {
-            findings.push(self.lost_quorum(servers));
+            checks.add(Check::QUORUM, "", "", self.lost_quorum(servers));
         }
+        checks.complete(Check::QUORUM);
         let more_room = match self.is_external {
             true => "compact and defragment the store, or raise its --quota-backend-bytes",
             false => "delete objects, or restart each server with a higher --store-arg quota-backend-bytes=BYTES",
         };
         for Alarm { name, member } in &self.alarms {
             if name == "NOSPACE" && !self.is_external {
-                findings.push(Finding::error(
+                let finding = Finding::error(
                     format!(
                         "the store is full, and refuses new and larger objects: {member} has raised the alarm {name}"
                     ),
                     format!("{more_room}. The alarm then ends by itself"),
-                ));
+                );
+                checks.add(Check::STORE, "", name, finding);
                 continue;
             }
             let first = if name == "NOSPACE" { more_room } else { "replace the member whose data differs" };
             let endpoint = if self.is_external { "" } else { " --endpoints unix://<data-dir>/store.sock" };
-            findings.push(Finding::error(
+            let finding = Finding::error(
                 format!("the store refuses writes: {member} has raised the alarm {name}"),
                 format!("{first}. Then run `etcdctl{endpoint} alarm disarm`"),
-            ));
+            );
+            checks.add(Check::STORE, "", name, finding);
         }
         if let (Some(used), Some(quota), []) = (self.size_bytes, self.quota_bytes, &self.alarms[..])
             && used as f64 >= quota as f64 * QUOTA_WARNING
         {
             let message = format!("the store has {}, and refuses writes from {} on", size(used), size(quota));
-            findings.push(Finding::warning(message, more_room));
+            // It is the same problem as the alarm that follows it.
+            checks.add(Check::STORE, "", "NOSPACE", Finding::warning(message, more_room));
         }
-        findings
+        if self.has_quorum && self.size_bytes.is_some() {
+            checks.complete(Check::STORE);
+        }
     }
 
     fn lost_quorum(&self, servers: &[Server]) -> Finding {

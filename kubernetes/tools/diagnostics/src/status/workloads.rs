@@ -10,13 +10,16 @@ use api_types::{
     ApiObject as _,
     core::{Event, Service},
 };
-use explain::{RootCause, Scope};
+use explain::{RootCause, Scope, Survey};
 use serde::Serialize;
 use tokio::{net::UdpSocket, time::timeout};
 
 use super::{
+    checks::{self, Check, Checks},
     cluster::{Cluster, Health},
     machine::{Machine, Role},
+    nodes::Nodes,
+    space::Measured,
 };
 use crate::findings::Finding;
 
@@ -45,12 +48,12 @@ pub struct Workloads {
     pub not_tried: Vec<String>,
 }
 
-/// Adds the faults of the cluster itself to `findings`.
-pub async fn check(
+/// Adds the faults of the cluster itself to `checks`.
+pub(super) async fn check(
     cluster: &Cluster,
     machine: &Machine,
     limit: Duration,
-    findings: &mut Vec<Finding>,
+    checks: &mut Checks,
 ) -> Option<Workloads> {
     let ready = cluster.servers.iter().filter(|server| server.status == Health::Ready).max_by_key(|it| it.is_own);
     let client = ready?.client.as_ref()?;
@@ -62,54 +65,129 @@ pub async fn check(
     let is_ready = nodes.is_some_and(|nodes| nodes.items.iter().any(|node| node.name == machine.name && node.is_ready));
     if is_ready
         && machine.process.is_some()
+        && checks.covers(checks::Scope::Server)
         && let Some(address) = dns_address(client, limit).await
     {
         match ask_dns(address).await {
             Ok(()) => workloads.checked.push("a query to this node's DNS server".to_owned()),
-            Err(error) => findings.push(Finding::warning(
-                format!("the cluster's DNS server at {address} does not answer on this node: {error}"),
-                "`rudder doctor` checks the firewall, and `journalctl -u rudder` shows why it does not listen",
-            )),
+            Err(error) => {
+                let finding = Finding::warning(
+                    format!("the cluster's DNS server at {address} does not answer on this node: {error}"),
+                    "`rudder doctor` checks the firewall, and `journalctl -u rudder` shows why it does not listen",
+                );
+                checks.add(Check::DNS, "", "", finding);
+            }
         }
+        checks.complete(Check::DNS);
+    }
+    if !checks.covers(checks::Scope::Cluster) {
+        return None;
     }
     if machine.role == Role::Worker {
         workloads.checked.push("no workloads, which a worker may not read".to_owned());
         workloads.not_tried.push("the pod network, which `rudder doctor` tries from here".to_owned());
         return Some(workloads);
     }
+    let measured = async { Some(Measured::read(client, nodes?, limit).await) };
+    let (measured, ()) = tokio::join!(measured, check_objects(client, machine, nodes, limit, &mut workloads, checks));
+    if let Some((measured, nodes)) = measured.zip(nodes) {
+        workloads.not_tried.extend(measured.not_tried(nodes));
+        measured.check(checks);
+    }
+    Some(workloads)
+}
+
+async fn check_objects(
+    client: &Client,
+    machine: &Machine,
+    nodes: Option<&Nodes>,
+    limit: Duration,
+    workloads: &mut Workloads,
+    checks: &mut Checks,
+) {
     #[cfg(feature = "embedded-store")]
-    findings.extend(super::volumes::waiting(client, limit).await);
+    let (waiting, is_in_time) = {
+        let began = std::time::Instant::now();
+        (super::volumes::waiting(client, limit).await, began.elapsed() < limit)
+    };
+    let survey = survey(client, machine, limit, checks).await;
+    // `waiting` does not tell of a list that has failed, but the survey reads the same ones.
+    #[cfg(feature = "embedded-store")]
+    {
+        let is_complete = is_in_time && survey.as_ref().is_ok_and(|survey| survey.not_checked.is_empty());
+        super::volume_problems::add(checks, Check::VOLUMES, waiting, is_complete);
+    }
+    let survey = match survey {
+        Ok(survey) => survey,
+        Err(cause) => return workloads.not_checked.push(format!("workloads: {cause}")),
+    };
+    if let Some(nodes) = nodes {
+        add_problems(&survey, nodes, checks);
+    }
+    let mut causes = survey.causes;
+    causes.retain(|cause| !LEFT_OUT.contains(&cause.reason));
+    let (of_cluster, mut others): (Vec<RootCause>, Vec<RootCause>) =
+        causes.into_iter().partition(|cause| OF_CLUSTER.contains(&cause.reason));
+    checks.findings.extend(of_cluster.iter().take(CAUSES_MAX).map(finding));
+    others.sort_by_key(|cause| cause.reason != "WebhookDown");
+    workloads.total = others.len();
+    workloads.problems = others.iter().take(CAUSES_MAX).map(finding).collect();
+    workloads.checked.extend(survey.checked);
+    workloads.not_checked = survey.not_checked;
+    workloads.not_tried = survey.not_tried;
+    workloads.not_tried.retain(|what| what.starts_with("the pod network") || what.starts_with("connections"));
+}
+
+async fn survey(client: &Client, machine: &Machine, limit: Duration, checks: &mut Checks) -> Result<Survey, String> {
     if machine.state.external.is_some()
         && let Some(error) = events_error(client, limit).await
     {
-        findings.push(Finding::warning(
+        let finding = Finding::warning(
             format!("Events cannot be read: {error}"),
             "if `etcd-servers-overrides` gives them a store of their own, start that store or correct its URLs",
-        ));
-        workloads.not_checked.push("workloads: their Events cannot be read".to_owned());
-        return Some(workloads);
+        );
+        checks.add(Check::EVENTS, "", "", finding);
+        return Err("their Events cannot be read".to_owned());
     }
+    checks.complete(Check::EVENTS);
     let scope = Scope::default().as_overview();
     let limit = (limit * SURVEY_TIMEOUT_FACTOR).max(SURVEY_TIMEOUT_MIN);
-    match timeout(limit, explain::survey(client, &scope)).await {
-        Ok(Ok(survey)) => {
-            let mut causes = survey.causes;
-            causes.retain(|cause| !LEFT_OUT.contains(&cause.reason));
-            let (of_cluster, mut others): (Vec<RootCause>, Vec<RootCause>) =
-                causes.into_iter().partition(|cause| OF_CLUSTER.contains(&cause.reason));
-            findings.extend(of_cluster.iter().take(CAUSES_MAX).map(finding));
-            others.sort_by_key(|cause| cause.reason != "WebhookDown");
-            workloads.total = others.len();
-            workloads.problems = others.iter().take(CAUSES_MAX).map(finding).collect();
-            workloads.checked.extend(survey.checked);
-            workloads.not_checked = survey.not_checked;
-            workloads.not_tried = survey.not_tried;
-            workloads.not_tried.retain(|what| what.starts_with("the pod network") || what.starts_with("connections"));
-        }
-        Ok(Err(error)) => workloads.not_checked.push(format!("workloads: {error}")),
-        Err(_) => workloads.not_checked.push(format!("workloads: no result within {limit:?}")),
+    let survey = timeout(limit, explain::survey(client, &scope)).await;
+    survey.map_err(|_| format!("no result within {limit:?}"))?.map_err(|error| error.to_string())
+}
+
+/// Each fault of the cluster itself is one of a node.
+fn add_problems(survey: &Survey, nodes: &Nodes, checks: &mut Checks) {
+    for cause in survey.causes.iter().filter(|cause| OF_CLUSTER.contains(&cause.reason)) {
+        let node = &cause.object.name;
+        let (check, finding) = match cause.reason {
+            "PodNetwork" => (Check::POD_NETWORK, finding(cause)),
+            // The cause may quote the manifest, which may be that of a Secret.
+            "ManifestRefused" => {
+                let message = format!("a manifest is not applied on the server {node}");
+                (Check::SURVEY, Finding::warning(message, "`rudder status` shows the file and the cause"))
+            }
+            _ => (Check::SURVEY, finding(cause)),
+        };
+        checks.add_problem(check, node, cause.reason, finding);
     }
-    Some(workloads)
+    let has_not_tried = |start: &str| survey.not_tried.iter().any(|what| what.starts_with(start));
+    if !survey.not_checked.is_empty() || has_not_tried("connections to kubelets") {
+        return;
+    }
+    let not_ready = nodes.items.iter().filter(|node| !node.is_ready);
+    checks.complete_except(Check::SURVEY, not_ready.map(|node| &node.name));
+    // A broken link is tried only while both of its ends answer.
+    let all_answer =
+        nodes.ready == nodes.total && survey.causes.iter().all(|cause| cause.reason != "KubeletUnreachable");
+    if all_answer && !has_not_tried("the pod network (") && !has_not_tried("the pod network between") {
+        let without_pod = survey.not_tried.iter().find_map(|what| what.strip_prefix("the pod network of "));
+        let words = Vec::from_iter(without_pod.unwrap_or_default().split([' ', ',']));
+        // A long list ends with "and 5 more".
+        if !words.contains(&"more") {
+            checks.complete_except(Check::POD_NETWORK, words);
+        }
+    }
 }
 
 fn finding(cause: &RootCause) -> Finding {
