@@ -215,11 +215,15 @@ async fn serve(
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
     node_agent::removal::mark_pod_network();
-    let leader =
+    let leaderships =
         components::start(&mut supervisor, options, &node, &loopback, &credentials, &client, (&server, local.store()))?;
-    start_backups(&mut supervisor, &leader);
-    maintenance::controller::start(&mut supervisor, &leader, &client, data_dir, options.reboot_window.clone());
+    start_backups(&mut supervisor, &leaderships.singletons);
+    let window = options.reboot_window.clone();
+    maintenance::controller::start(&mut supervisor, &leaderships.singletons, &client, data_dir, window);
     maintenance::node::start(&mut supervisor, &client, &node.name, data_dir, &version::RUDDER);
+    if let Some(leader) = &leaderships.notifications {
+        notifications::start(&mut supervisor, options, &node.name, &client, leader)?;
+    }
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);

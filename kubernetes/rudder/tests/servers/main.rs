@@ -30,6 +30,8 @@ mod manager;
 mod membership;
 mod monitoring;
 #[cfg(feature = "embedded-store")]
+mod notifications;
+#[cfg(feature = "embedded-store")]
 mod operators;
 #[cfg(feature = "embedded-store")]
 mod releases;
@@ -110,6 +112,7 @@ fn main() -> ExitCode {
             upgrade::skew::only_a_stopped_cluster_skips_a_release,
             releases::data_and_backups_of_earlier_releases_open,
             why::each_fault_is_explained,
+            notifications::each_problem_is_told_once_through_a_refusal_and_a_new_leader,
             ingress::an_ingress_is_served_through_updates_and_restarts,
             console::the_console_shows_a_cluster_within_the_users_permissions,
             config::disable::built_ins_are_turned_off_and_on,

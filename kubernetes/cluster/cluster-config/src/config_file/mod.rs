@@ -8,7 +8,7 @@ pub mod keys;
 
 use std::{
     collections::BTreeSet,
-    fs,
+    env, fs,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -17,7 +17,7 @@ use std::{
 use host::directory;
 
 use self::{files::Files, keys::Given};
-use crate::{mistakes::Mistakes, parts::BadSetting, yaml::Place};
+use crate::{mistakes::Mistakes, options::notifications::URL_KEYS, parts::BadSetting, yaml::Place};
 
 /// The files of this process, with the settings that it took from them.
 static IN_USE: OnceLock<Files> = OnceLock::new();
@@ -78,21 +78,27 @@ pub fn mentions(files: &Files, message: &str) -> Option<String> {
     (!places.is_empty()).then(|| format!(" ({})", places.join(", ")))
 }
 
-/// Warns about files that other users can change, or in which they can read a token or a registry password.
+/// Warns about files that other users can change, and about credentials that they can read.
 pub fn warn_about_permissions() {
+    for argument in env::args_os() {
+        let name = argument.to_str().and_then(|argument| argument.strip_prefix("--")?.split('=').next());
+        if let Some(name) = name.filter(|name| URL_KEYS.contains(name)) {
+            tracing::warn!("--{name} is a credential, and all users can read a command line: move it to config.yaml");
+        }
+    }
     let Some(files) = IN_USE.get() else { return };
     for path in &files.paths {
         if fs::metadata(path).is_ok_and(|found| found.is_file() && !directory::is_roots_alone(&found)) {
             tracing::warn!("users other than root can change {}, and so take over this machine", path.display());
         }
     }
-    let token = files.settings.get("token").map(|setting| setting.place.clone());
+    let secrets = URL_KEYS.into_iter().chain(["token"]).filter_map(|key| Some(files.settings.get(key)?.place.clone()));
     let logins = match files.settings.get("registries").map(|setting| &setting.given) {
         Some(Given::Document(registries)) => registries.get("configs").and_then(|node| node.entries("").ok()),
         _ => None,
     };
     let logins = logins.into_iter().flatten().filter_map(|(_, config)| Some(config.get("auth")?.place.clone()));
-    for place in logins.chain(token) {
+    for place in logins.chain(secrets) {
         if fs::metadata(&*place.file).is_ok_and(|found| found.permissions().mode() & 0o004 != 0) {
             tracing::warn!("{place} has a credential, and the file is readable by all users: chmod 600 it");
         }

@@ -3,6 +3,7 @@
 #[cfg(feature = "embedded-store")]
 pub mod backup;
 mod cloud;
+pub mod notifications;
 pub mod parts;
 #[cfg(feature = "embedded-store")]
 pub mod s3_location;
@@ -168,6 +169,9 @@ pub struct ClusterOptions {
 
     #[command(flatten)]
     pub store: StoreOptions,
+
+    #[command(flatten)]
+    pub notifications: notifications::Options,
 
     #[cfg(feature = "embedded-store")]
     #[command(flatten)]

@@ -43,6 +43,8 @@ pub fn check_server(options: &ClusterOptions) -> anyhow::Result<()> {
         api_server::check(options).err(),
         check_controllers(options, options.cluster_cidr.as_deref().unwrap_or_default()).err(),
         scheduler_options(options).err(),
+        options.notifications.webhook().err(),
+        options.notifications.heartbeat().err(),
         #[cfg(feature = "embedded-store")]
         store_arguments(options).err(),
     ];

@@ -33,6 +33,16 @@ const CONTROLLERS: [&str; 4] =
 
 /// The Lease for Rudder's own controllers, which run also while upstream's controller manager holds its Lease.
 const SINGLETONS_LEASE: &str = "rudder-controllers";
+/// Only the servers that send notifications compete for it, so one without that setting cannot silence them.
+const NOTIFICATIONS_LEASE: &str = "rudder-notifications";
+
+/// What this server may lead, beside the components that [`start`] has started.
+pub struct Leaderships {
+    /// For Rudder's own controllers.
+    pub singletons: Leadership,
+    /// `None` if this server sends no notifications.
+    pub notifications: Option<Leadership>,
+}
 
 /// This server's name in the Leases.
 fn identity(options: &ClusterOptions, node: &Node) -> String {
@@ -55,8 +65,7 @@ fn server_names(store: client::Client) -> manifests::ListServers {
     })
 }
 
-/// Starts the control plane and the local node. `setup` is the client that may write the add-on objects. Returns
-/// the leadership under which Rudder's own controllers run.
+/// Starts the control plane and the local node. `setup` is the client that may write the add-on objects.
 pub fn start(
     supervisor: &mut Supervisor,
     options: &ClusterOptions,
@@ -65,7 +74,7 @@ pub fn start(
     credentials: &Credentials,
     setup: &Client,
     (api, store): (&apiserver::Handle, &client::Client),
-) -> anyhow::Result<Leadership> {
+) -> anyhow::Result<Leaderships> {
     let servers = api.servers();
     let pages = api.metrics_pages();
     let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager").with_metrics();
@@ -80,6 +89,8 @@ pub fn start(
         reader: manager.clone(),
     };
     let singletons = candidate.campaign(supervisor, SINGLETONS_LEASE, setup.clone());
+    let notifications =
+        options.notifications.is_on().then(|| candidate.campaign(supervisor, NOTIFICATIONS_LEASE, setup.clone()));
     let managing = candidate.campaign(supervisor, "kube-controller-manager", manager.clone());
     let accounts = Mutex::new(HashMap::<String, Client>::new());
     let own = loopback.clone();
@@ -246,5 +257,5 @@ pub fn start(
         let run = move |stop| load_balancers::run(client.clone(), store.clone(), node.clone(), port, stop);
         parts.switch(BuiltIn::LoadBalancer, run, move || remove::load_balancer(remover.clone()))(stop)
     });
-    Ok(singletons)
+    Ok(Leaderships { singletons, notifications })
 }

@@ -123,7 +123,7 @@ impl State {
         self.address.or(self.peer.map(|peer| peer.ip()))
     }
 
-    pub(crate) fn descent(&self) -> Descent {
+    pub fn descent(&self) -> Descent {
         let lineage = self.lineage.clone().unwrap_or_default();
         Descent { generation: self.generation, lineage, is_promoted: self.is_promoted }
     }

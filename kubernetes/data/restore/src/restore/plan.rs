@@ -41,7 +41,8 @@ const DELETED: [&str; 7] = [
     "/rudder/keys/",
 ];
 /// The Leases in `kube-system` that are deleted, so that the new server need not wait for their holders.
-const LEADER_LEASES: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "rudder-controllers"];
+const LEADER_LEASES: [&str; 4] =
+    ["kube-controller-manager", "kube-scheduler", "rudder-controllers", "rudder-notifications"];
 
 pub struct Plan {
     pub backup: Backup,

@@ -49,6 +49,7 @@ const FLAG_GROUPS: &[(&str, &[&str])] = &[
     ("Cluster network (servers only)", &["cluster-", "service-cidr", "wireguard"]),
     ("Store (servers only)", &["store-", "etcd-", "peer-port"]),
     ("Backups", &["backup"]),
+    ("Notifications (servers only)", &["notify-"]),
 ];
 
 /// Only settings, which have a variable, are grouped. A command's own flags stay at the top of its help.
