@@ -160,6 +160,14 @@ fn send_arp(socket: &Socket, interface: u32, to: Mac, packet: &[u8]) -> io::Resu
     }
 }
 
+/// Tells the link that this machine has one of its own addresses. A link that is not Ethernet needs no announcement.
+pub fn announce_own(address: IpAddr) -> Result<(), Error> {
+    let all = addresses::all().map_err(Error::Netlink)?;
+    let Some(own) = all.iter().find(|own| own.net.addr() == address) else { return Ok(()) };
+    let mac = addresses::ethernet_address(own.interface).map_err(Error::Netlink)?;
+    mac.map_or(Ok(()), |mac| FloatingAddress { address, interface: own.interface, mac }.announce())
+}
+
 /// The floating addresses that this machine holds now. They must not be taken for its own.
 pub fn held() -> Vec<IpAddr> {
     let all = addresses::all().unwrap_or_default();

@@ -122,6 +122,8 @@ pub async fn a_reinstalled_first_server_joins_with_the_same_file(lab: Lab) {
     write(&b, "kept").await;
     a.wipe();
     write(&b, "later").await;
+    // A virtual machine that is created again has another MAC address, and the others remember the former one.
+    a.must("ip link set eth0 address 02:00:00:00:00:99");
     let config = format!("server: {}\ncontrol-plane: true\ntoken-file: /etc/rudder/token", a.url());
     a.write("/etc/rudder/config.yaml", &config);
     let is_refused = || a.refused("timeout 100 rudder", "takes this machine for a member of its cluster");

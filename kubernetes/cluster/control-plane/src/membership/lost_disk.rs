@@ -24,7 +24,12 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// Listens on the peer port for a moment, and returns the address of a server that calls it.
 pub async fn calling_server(address: SocketAddr, api_port: u16) -> Option<IpAddr> {
     // A port that is in use belongs to another program.
-    let caller = timeout(WINDOW, repeated_caller(peer::bind(address).ok()?)).await.ok()??;
+    let listener = peer::bind(address).ok()?;
+    // A re-created machine has another MAC address, and its neighbours call the former one for half a minute.
+    if let Err(error) = network::floating::announce_own(address.ip()) {
+        tracing::debug!(%error, "the neighbours are not told of this machine");
+    }
+    let caller = timeout(WINDOW, repeated_caller(listener)).await.ok()??;
     // The members of a former etcd call too.
     timeout(STATUS_TIMEOUT, status(SocketAddr::new(caller, api_port))).await.ok()??;
     Some(caller)
