@@ -18,7 +18,10 @@ use credentials::{
 use host::files;
 use lifecycle::plan::{self, Join, Reply};
 use node_agent::{
-    join::{discovery, retry},
+    join::{
+        discovery, retry,
+        token::{Access, Token},
+    },
     machine,
 };
 use terminal::progress::Step;
@@ -28,11 +31,11 @@ use tokio::time::timeout;
 use crate::{
     checks,
     membership::{
-        identity, local, lost_disk, peer,
+        founding, identity, local, lost_disk, peer,
         protocol::{self, Candidate, Keys, Remote, Settings, Unauthorized},
         skew,
         state::{ExternalStore, Stage, State},
-        token::{self, KIND as SERVER_TOKEN, Token},
+        token::{self, KIND as SERVER_TOKEN},
     },
     transient::wait_for_server,
 };
@@ -42,25 +45,31 @@ pub const CLOCK_SKEW_MAX: i64 = 60;
 /// How long each question about an earlier membership may delay a start.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Leaves the data directory ready for a start.
+/// Leaves the data directory ready for a start. That start creates the cluster if [`founding`] says so.
 pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) -> anyhow::Result<()> {
     data_dir.check_is_free()?;
-    let is_boot = options.foreground || unit::is_main_process();
+    let is_boot = options.is_boot();
     let given = options.token.as_deref().filter(|token| !token.is_empty());
-    let parse = || anyhow::Ok((discovery::server_url(&options.server)?, given.map(str::parse::<Token>).transpose()?));
-    let (server, token) = match parse() {
+    let parse = || anyhow::Ok((discovery::server_urls(&options.server)?, given.map(token::parse).transpose()?));
+    let (servers, token) = match parse() {
         Err(error) if is_boot && data_dir.is_server() => {
             tracing::warn!("the settings for joining are not used: {error:#}");
             return Ok(());
         }
         parsed => parsed?,
     };
+    if is_boot
+        && let Some(Token::Chosen(chosen)) = &token
+        && founding::settle(&servers, chosen, &options.cluster, data_dir).await?
+    {
+        return Ok(());
+    }
     let disk = identity::observe(data_dir).await?;
     let state = State::read(data_dir)?;
-    let given = token.as_ref().map(|token| plan::Token { id: token.id().to_owned(), is_typed: as_service });
+    let given = token.as_ref().map(|token| plan::Token { id: token.id(), is_typed: as_service });
     let is_new = plan::has_new_token(&disk, given.as_ref());
     let reply = match (&state, &token) {
-        (Some(state), Some(token)) if is_new || state.is_joining() => ask(&server, token, state, data_dir).await?,
+        (Some(state), Some(token)) if is_new || state.is_joining() => ask(&servers, token, state, data_dir).await?,
         _ => Reply::Unknown,
     };
     let join = plan::join_server(&disk, given.as_ref(), reply, is_boot)?;
@@ -75,7 +84,7 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
         (Join::Start | Join::Resume, _) => {
             let is_only_server = disk.record().is_some_and(|record| !record.has_others);
             if token.is_some() && (reply == Reply::OtherCluster || is_only_server && reply == Reply::Unknown) {
-                tracing::warn!("this machine starts the cluster that it has, and does not join {server}");
+                tracing::warn!("this machine starts the cluster that it has, and does not join {}", servers.join(", "));
             }
             // After a restore on a new machine, the token in its settings is not a request to join either.
             let is_left_over = is_boot && is_only_server && disk.store.is_some() && reply == Reply::Unknown;
@@ -89,10 +98,10 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     }
     let token = token.context("--token is missing")?;
     let peer_port = options.cluster.store.peer_port.unwrap_or(peer::DEFAULT_PORT);
-    let server = instead_of_itself(&server, options.cluster.port, peer_port).await.unwrap_or(server);
-    let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
-    let authority = retry::until_answered(|| discovery::authority(&server, &token.authority)).await?;
-    let remote = Remote::new(&server, authority, token.credential)?;
+    let servers = instead_of_itself(&servers, options.cluster.port, peer_port).await.map_or(servers, |url| vec![url]);
+    let _step = Step::begin(&format!("Fetching the cluster's keys from {}", servers.join(" or ")));
+    let Access { server, authority, credential } = retry::until_answered(|| token.verify_any(&servers)).await?;
+    let remote = Remote::new(&server, authority, credential)?;
     skew::check_server(&server, &wait_for_server(|| remote.call("status", &())).await?)?;
     let settings: Settings = wait_for_server(|| remote.call("settings", &())).await?;
     check_settings(&options.cluster, &settings)?;
@@ -139,9 +148,11 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     State { stage: joining(options), external: ExternalStore::of(&options.cluster.store), ..state }.write(data_dir)
 }
 
-/// A file for all servers tells a reinstalled first server to join itself. It joins one that calls its peer port, which
-/// must prove the token's authority like any other. Another machine's address cannot be bound, and gives `None`.
-async fn instead_of_itself(server: &str, api_port: u16, peer_port: u16) -> Option<String> {
+/// A file that names only the first server tells it to join itself after a reinstallation. It joins one that calls its
+/// peer port, which must prove the token's authority like any other. Another machine's address cannot be bound, and
+/// gives `None`.
+async fn instead_of_itself(servers: &[String], api_port: u16, peer_port: u16) -> Option<String> {
+    let [server] = servers else { return None };
     let named = peer::address(server).filter(|named| named.port() == api_port)?;
     let caller = lost_disk::calling_server(SocketAddr::new(named.ip(), peer_port), api_port).await?;
     Some(peer::url(SocketAddr::new(caller, api_port)))
@@ -169,17 +180,17 @@ fn record_token(token: Option<String>, data_dir: &DataDir) -> anyhow::Result<()>
 }
 
 /// Asks the server that the token is for about this machine. A start must not depend on the answer.
-async fn ask(server: &str, token: &Token, state: &State, data_dir: &DataDir) -> anyhow::Result<Reply> {
-    let Ok(Ok(authority)) = timeout(ASK_TIMEOUT, discovery::authority(server, &token.authority)).await else {
+async fn ask(servers: &[String], token: &Token, state: &State, data_dir: &DataDir) -> anyhow::Result<Reply> {
+    let Ok(Ok(Access { server, authority, credential })) = timeout(ASK_TIMEOUT, token.verify_any(servers)).await else {
         return Ok(Reply::Unknown);
     };
-    let remote = Remote::new(server, authority, token.credential.clone())?;
+    let remote = Remote::new(&server, authority.clone(), credential)?;
     let settings = timeout(ASK_TIMEOUT, remote.call::<Settings>("settings", &())).await;
     let roll = settings.ok().and_then(Result::ok).map(|settings| settings.roll);
     let ids = state.cluster.as_ref().zip(roll.as_ref().and_then(|roll| roll.cluster.as_ref()));
     let is_other = match ids {
         Some((own, other)) => own != other,
-        None => has_other_keys(server, token, data_dir).await?,
+        None => has_other_keys(&server, &authority, data_dir).await?,
     };
     if is_other {
         return Ok(Reply::OtherCluster);
@@ -193,15 +204,16 @@ async fn ask(server: &str, token: &Token, state: &State, data_dir: &DataDir) -> 
     if !roll.servers.iter().any(is_own) {
         return Ok(Reply::IsNoMember);
     }
-    let as_server = async { Remote::as_server(server, data_dir)?.call::<Option<String>>("locate", &own_name).await };
+    let as_server = async { Remote::as_server(&server, data_dir)?.call::<Option<String>>("locate", &own_name).await };
     let is_rejected = matches!(timeout(ASK_TIMEOUT, as_server).await, Ok(Err(error)) if error.is::<Unauthorized>());
     Ok(if is_rejected { Reply::RejectsKeys } else { Reply::IsMember })
 }
 
 /// Whether the server, which has the token's authority, cannot be verified with this machine's. After a rotation it can.
-async fn has_other_keys(server: &str, token: &Token, data_dir: &DataDir) -> anyhow::Result<bool> {
+async fn has_other_keys(server: &str, authority: &str, data_dir: &DataDir) -> anyhow::Result<bool> {
     let Some(own) = files::read_if_exists(&data_dir.pki().join("ca.crt"))? else { return Ok(false) };
-    Ok(certificates::pem_fingerprint(&own)? != token.authority && protocol::status(server, data_dir).await.is_none())
+    let differs = certificates::pem_fingerprint(&own)? != certificates::pem_fingerprint(authority)?;
+    Ok(differs && protocol::status(server, data_dir).await.is_none())
 }
 
 fn check_settings(options: &ClusterOptions, settings: &Settings) -> anyhow::Result<()> {
@@ -250,15 +262,16 @@ fn save_keys(keys: &Keys, data_dir: &DataDir) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks the form of a server's URL and of a token of either kind.
+/// Checks the form of the servers' URLs and of a token of any kind.
 pub fn check_arguments(server: Option<&str>, token: Option<&str>) -> anyhow::Result<()> {
-    server.map(discovery::server_url).transpose().context("--server")?;
-    match token {
-        Some(token) if token.trim().starts_with(SERVER_TOKEN) => drop(token.parse::<token::Token>()?),
-        Some(token) => drop(token.parse::<node_agent::join::token::Token>()?),
-        None => {}
-    }
-    Ok(())
+    server.map(discovery::server_urls).transpose().context("--server")?;
+    token.map(|token| parse_any(token, false)).transpose().map(drop)
+}
+
+/// Parses a token of any kind. Only a printed one says whether it is a server's.
+pub fn parse_any(text: &str, is_server: bool) -> anyhow::Result<Token> {
+    let is_servers = if text.contains('.') { text.trim().starts_with(SERVER_TOKEN) } else { is_server };
+    if is_servers { token::parse(text) } else { Token::for_worker(text) }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use cluster_config::{
 };
 use control_plane::{
     join::prepare,
-    membership::{identity, skew, state::State, token::KIND as SERVER_TOKEN},
+    membership::{chosen::ChosenTokens, identity, skew, state::State, token::KIND as SERVER_TOKEN},
 };
 use host::files;
 use node_agent::{join::membership::Membership, node::Node};
@@ -136,13 +136,14 @@ fn check_is_for_worker(options: &JoinOptions) -> anyhow::Result<()> {
 async fn join_as_server(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
     let as_service = is_for_service(&options);
+    let chosen = ChosenTokens::for_start(&options.cluster, options.token.as_deref())?;
     let Some(prepared) = stop.run_until_cancelled(prepare(&options, &data_dir, as_service)).await else {
         ensure!(!as_service, "interrupted; the command can be repeated");
         return Ok(Ending::SUCCESS);
     };
     prepared?;
     if !as_service {
-        return server::run(options.cluster, stop).await;
+        return server::run(options.cluster, &chosen, stop).await;
     }
     let installed = install_service(&data_dir).await;
     if installed.is_err() && State::read(&data_dir)?.is_some_and(|state| state.is_joining()) {

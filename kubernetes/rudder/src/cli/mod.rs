@@ -36,7 +36,7 @@ use cluster_config::{
     options::{ClusterOptions, DataOptions, JoinOptions},
     unit,
 };
-use control_plane::replace_authority;
+use control_plane::{membership::chosen::ChosenTokens, replace_authority};
 use diagnostics::config_check;
 use host::{privileges, systemd};
 
@@ -201,7 +201,8 @@ pub fn run() -> ExitCode {
     match line.command {
         None => process::run(&line.options.node.log.clone(), |stop| async {
             config_check::before_start(&line.options.node, Some(&line.options))?;
-            server::run(line.options, stop).await
+            let chosen = ChosenTokens::for_start(&line.options, None)?;
+            server::run(line.options, &chosen, stop).await
         }),
         Some(Command::Join(options)) => process::run(&options.cluster.node.log.clone(), |stop| async {
             config_check::before_start(&options.cluster.node, options.control_plane.then_some(&options.cluster))?;

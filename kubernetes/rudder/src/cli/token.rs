@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api_client::{Client, DeleteOptions, Selection};
+use api_client::{Client, Selection};
 use api_types::{ApiObject as _, core::Secret};
 use clap::{Args, Subcommand};
 use cluster_config::{
@@ -11,12 +11,9 @@ use cluster_config::{
     options::{DataOptions, parse_duration},
 };
 use control_plane::membership;
-use node_agent::join::token;
+use node_agent::join::token::{self, NAMESPACE, SECRET_PREFIX};
 use terminal::table;
 use time::OffsetDateTime;
-
-const NAMESPACE: &str = "kube-system";
-const SECRET_PREFIX: &str = "bootstrap-token-";
 
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -91,7 +88,7 @@ async fn list(api: &Client, store: &client::Client) -> anyhow::Result<()> {
     }
     for (id, token) in membership::token::list(store).await? {
         let expires = token.expires.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
-        rows.push(row(&id, "server", expires, String::new()));
+        rows.push(row(&id, "server", expires, token.description));
     }
     table::print(["ID", "JOINS AS", "EXPIRES", "DESCRIPTION"], &rows);
     Ok(())
@@ -103,11 +100,7 @@ async fn revoke(api: &Client, store: &client::Client, text: &str) -> anyhow::Res
     let text = text.trim();
     let id = text.strip_prefix(membership::token::KIND).unwrap_or(text).split('.').next().filter(is_id);
     let id = id.context("a token's id has 6 letters and digits: `rudder token list` shows it")?;
-    let was_worker =
-        match api.api::<Secret>().delete(NAMESPACE, &format!("{SECRET_PREFIX}{id}"), &DeleteOptions::default()).await {
-            Err(error) if error.is_not_found() => false,
-            deleted => deleted.map(|()| true)?,
-        };
+    let was_worker = token::revoke(api, id).await?;
     let was_server = membership::token::revoke(store, id).await?;
     ensure!(was_worker || was_server, "there is no token {id}: `rudder token list` shows all");
     println!("The token {id} is revoked.");

@@ -30,7 +30,7 @@ use control_plane::{
     halt::Halt,
     key_reloader,
     loopback::Loopback,
-    membership::{self, local::LocalMember, state::State},
+    membership::{self, chosen::ChosenTokens, local::LocalMember, state::State},
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
@@ -59,12 +59,12 @@ const RESTART_BACKOFF: Duration = Duration::from_secs(5);
 const RESTARTING: &str = "restarting; containers keep running";
 
 /// Runs until `stop`, or until the store or the API server fails.
-pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
+pub async fn run(options: ClusterOptions, chosen: &ChosenTokens, stop: CancellationToken) -> anyhow::Result<Ending> {
     process::use_standard_umask();
     if let Err(error) = host::process::raise_priority() {
         tracing::info!(%error, "the server runs at normal CPU priority");
     }
-    let Err(halt) = start_and_serve(&options, &stop).await else { return Ok(Ending::SUCCESS) };
+    let Err(halt) = start_and_serve(&options, chosen, &stop).await else { return Ok(Ending::SUCCESS) };
     match halt {
         Halt::Removed(_) => {
             if unit::is_main_process() {
@@ -83,7 +83,11 @@ pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Re
     Ok(if has_waited { Ending::Restart(RESTARTING.into()) } else { Ending::SUCCESS })
 }
 
-async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> Result<(), Halt> {
+async fn start_and_serve(
+    options: &ClusterOptions,
+    chosen: &ChosenTokens,
+    stop: &CancellationToken,
+) -> Result<(), Halt> {
     preflight::programs(&options.node)?;
     preflight::tls_names(&options.tls_san)?;
     let data_dir = DataDir::at(&options.node.data.data_dir);
@@ -106,7 +110,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
 
     options.node.recorded_address = State::read(&data_dir)?.and_then(|state| state.recorded_address());
     let local = LocalMember::open(&data_dir, disk, &options.node, &options.store, options.port)?;
-    let result = run_member(options, &data_dir, &local, stop).await;
+    let result = run_member(options, chosen, &data_dir, &local, stop).await;
     if let Err(Halt::Removed(removed)) = &result {
         local.record_removal(removed)?;
     }
@@ -115,6 +119,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
 
 async fn run_member(
     options: &ClusterOptions,
+    chosen: &ChosenTokens,
     data_dir: &DataDir,
     local: &LocalMember,
     stop: &CancellationToken,
@@ -144,7 +149,7 @@ async fn run_member(
         }
     };
     let support = StoreSupport::start(options, local);
-    let result = serve(options, data_dir, local, &mut store, &support, stop).await;
+    let result = serve(options, chosen, data_dir, local, &mut store, &support, stop).await;
     if !matches!(result, Err(Halt::StoreUnavailable(_))) {
         local.withdraw().await;
     }
@@ -157,6 +162,7 @@ async fn run_member(
 
 async fn serve(
     options: &ClusterOptions,
+    chosen: &ChosenTokens,
     data_dir: &DataDir,
     local: &LocalMember,
     store: &mut Store,
@@ -193,6 +199,7 @@ async fn serve(
         local.clone(),
         node.clone(),
         client.clone(),
+        chosen.clone(),
         &version::RUDDER,
         StoreSupport::READ_BACKUP_TARGET,
     );
@@ -214,6 +221,7 @@ async fn serve(
     };
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
+    chosen.start(&mut supervisor, local, &client);
     node_agent::removal::mark_pod_network();
     let leaderships =
         components::start(&mut supervisor, options, &node, &loopback, &credentials, &client, (&server, local.store()))?;

@@ -39,6 +39,7 @@ mod settings;
 mod starts;
 mod status;
 mod traffic;
+mod unattended;
 mod upgrade;
 #[cfg(feature = "embedded-store")]
 mod volume_backups;
@@ -96,6 +97,7 @@ fn main() -> ExitCode {
             backups::replacement::a_hung_directory_hides_no_replacement_in_the_bucket,
             volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
             volume_backups::lost_copies_are_noticed_and_made_again,
+            unattended::machines_form_one_cluster_in_any_order_and_no_second_one,
             automation::a_reinstalled_first_server_joins_with_the_same_file,
             automation::two_servers_swap_addresses_while_the_third_has_the_newest_log,
             membership::a_lost_majority_is_recovered,
@@ -118,6 +120,7 @@ fn main() -> ExitCode {
             config::disable::built_ins_are_turned_off_and_on,
             volumes::a_claim_that_fills_the_disk_stops_only_its_own_pods,
             volumes::the_trash_is_emptied_before_a_pod_is_evicted,
+            unattended::a_chosen_token_is_revoked_like_any_other,
             config::file::files_describe_a_server_and_a_worker,
             config::http_proxy::only_pulls_from_outside_use_the_proxy,
             config::manifests::manifests_are_kept_applied,

@@ -9,7 +9,7 @@ use cluster_config::{
     parts, preflight,
     registries::Registries,
 };
-use control_plane::{checks, join};
+use control_plane::{checks, join, membership::chosen::ChosenTokens};
 use host::name;
 use node_agent::containerd::hosts;
 
@@ -28,6 +28,7 @@ pub fn run(options: &ClusterOptions) -> anyhow::Result<()> {
     preflight::tls_names(&options.tls_san)?;
     network::NodeNetwork { mtu: node.mtu, ..network::NodeNetwork::new("") }.check().context("--mtu")?;
     join::check_arguments(config_file::value("server"), config_file::value("token"))?;
+    ChosenTokens::read(options, None)?;
     // An existing cluster has stored ranges in place of the defaults.
     if config_file::value("server").is_none() && !DataDir::at(&node.data.data_dir).is_server() {
         checks::check_new_ranges(options)?;

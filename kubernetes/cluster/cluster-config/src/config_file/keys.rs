@@ -11,7 +11,10 @@ use clap::{Arg, ArgAction, Command};
 
 use crate::{
     mistakes::Mistakes,
-    options::parts::{Document, PAIR},
+    options::{
+        SERVERS,
+        parts::{Document, PAIR},
+    },
     yaml::{self, Node, Place, Value},
 };
 
@@ -91,10 +94,10 @@ impl Key {
 
     fn values(&self, node: &Node) -> anyhow::Result<Vec<(String, Place)>> {
         let name = &self.name;
-        let takes_pairs = self.flag.get_value_names().is_some_and(|names| names[0] == PAIR);
+        let takes = |value_name: &str| self.flag.get_value_names().is_some_and(|names| names[0] == value_name);
         let mut values = Vec::new();
         match &node.value {
-            Value::Map(entries) if takes_pairs => {
+            Value::Map(entries) if takes(PAIR) => {
                 for (key, value) in entries {
                     let texts: Vec<&str> =
                         value.items().iter().map(|item| item.text(name)).collect::<Result<_, _>>()?;
@@ -109,6 +112,10 @@ impl Key {
                     let parts = item.text(name)?.split(|letter| Some(letter) == delimiter);
                     values.extend(parts.map(|part| (part.trim().to_owned(), item.place.clone())));
                 }
+            }
+            _ if takes(SERVERS) => {
+                let texts: Vec<&str> = node.items().iter().map(|item| item.text(name)).collect::<Result<_, _>>()?;
+                values.push((texts.join(","), node.place.clone()));
             }
             _ => values.push((node.text(name)?.to_owned(), node.place.clone())),
         }

@@ -11,7 +11,11 @@ pub mod virtual_ip;
 pub mod window;
 mod wireguard;
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Args, FromArgMatches as _};
 use host::{
@@ -24,9 +28,12 @@ use self::{
     parts::{NodePartOptions, PAIR, ServerPartOptions},
     virtual_ip::VirtualIp,
 };
-use crate::{built_ins::Disabled, ranges::Ranges};
+use crate::{built_ins::Disabled, ranges::Ranges, unit, yaml};
 
 pub const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
+
+/// The name of a value that has commas between its items. In the configuration file it may be a list.
+pub(crate) const SERVERS: &str = "SERVERS";
 
 pub const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 
@@ -153,6 +160,10 @@ pub struct ClusterOptions {
     #[arg(long, env = "RUDDER_TLS_SAN", value_delimiter = ',')]
     pub tls_san: Vec<String>,
 
+    /// A file with a token that you have chosen, with which workers can join. `openssl rand -hex 32` makes one.
+    #[arg(long, env = "RUDDER_WORKER_TOKEN_FILE", value_name = "FILE")]
+    pub worker_token_file: Option<PathBuf>,
+
     /// A free address in the servers' subnet, at which one ready server answers. The cluster keeps it; `none` removes it.
     #[arg(long, env = "RUDDER_VIRTUAL_IP", value_name = "ADDRESS")]
     pub virtual_ip: Option<VirtualIp>,
@@ -226,11 +237,11 @@ impl StoreOptions {
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
 pub struct JoinOptions {
-    /// The API server's URL, as `rudder token` prints it.
-    #[arg(env = "RUDDER_SERVER")]
+    /// The API server's URL, as `rudder token` prints it, or several with commas between.
+    #[arg(env = "RUDDER_SERVER", value_name = SERVERS)]
     pub server: String,
 
-    /// The token that `rudder token` prints. Needed only the first time.
+    /// The token that `rudder token` prints, or one that was chosen for the cluster. Needed only the first time.
     #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
     pub token: Option<String>,
 
@@ -252,6 +263,19 @@ pub struct JoinOptions {
 
     #[command(flatten)]
     pub cluster: ClusterOptions,
+}
+
+impl JoinOptions {
+    /// Whether the command is known to be the machine's service, which repeats its settings unattended.
+    pub fn is_boot(&self) -> bool {
+        self.foreground || unit::is_main_process()
+    }
+}
+
+/// Reads a file with a token.
+pub fn read_token(path: &Path) -> anyhow::Result<String> {
+    // A token contains no quotes, but Terraform's output and `jq` put them around it.
+    Ok(yaml::read_text(path)?.trim().trim_matches(['"', '\'']).to_owned())
 }
 
 #[derive(Debug, thiserror::Error)]

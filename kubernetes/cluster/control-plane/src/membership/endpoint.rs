@@ -3,7 +3,7 @@
 //!
 //! | request | credential |
 //! |---|---|
-//! | `status` | none |
+//! | `status`, `prove` | none |
 //! | `settings`, `keys` | a server token |
 //! | `admit`, `promote`, `move`, `remove`, `majority`, `locate`, `backup-target` | that of a server |
 
@@ -28,13 +28,17 @@ use tokio::{
 
 use super::{
     changes,
+    chosen::ChosenTokens,
     local::LocalMember,
     peer,
     protocol::{self, Candidate, KeyFile, Keys, Removal, Roll, Settings, Status},
     servers::{Roster, Server},
     token,
 };
-use crate::halt::{Halt, is_from_store};
+use crate::{
+    halt::{Halt, is_from_store},
+    transient::Unavailable,
+};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +50,7 @@ struct Endpoint {
     local: LocalMember,
     node: Node,
     api: api_client::Client,
+    chosen: ChosenTokens,
     version: &'static str,
     read_backup_target: ReadBackupTarget,
     /// Held during a change, whose checks would not hold with another one under way.
@@ -57,10 +62,12 @@ pub fn service(
     local: LocalMember,
     node: Node,
     api: api_client::Client,
+    chosen: ChosenTokens,
     version: &'static str,
     read_backup_target: ReadBackupTarget,
 ) -> apiserver::Service {
-    let endpoint = Arc::new(Endpoint { local, node, api, version, read_backup_target, changing: Mutex::default() });
+    let endpoint =
+        Arc::new(Endpoint { local, node, api, chosen, version, read_backup_target, changing: Mutex::default() });
     apiserver::Service::new(tower::service_fn(move |request| {
         // In a task of its own a change is finished even if its client disconnects.
         let response = host::task::spawn(endpoint.clone().respond(request));
@@ -77,7 +84,9 @@ impl Endpoint {
         let (code, text) = match self.is_allowed(operation, credential).await {
             Ok(true) => match self.handle(operation, content).await {
                 Ok(answer) => (StatusCode::OK, answer.to_string()),
-                Err(error) if is_from_store(&error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")),
+                Err(error) if is_from_store(&error) || error.is::<Unavailable>() => {
+                    (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}"))
+                }
                 Err(error) => {
                     tracing::warn!(operation, "refused the request of another server: {error:#}");
                     (StatusCode::CONFLICT, format!("{error:#}"))
@@ -103,7 +112,7 @@ impl Endpoint {
 
     async fn is_allowed(&self, operation: &str, credential: &str) -> anyhow::Result<bool> {
         match operation {
-            "status" => Ok(true),
+            "status" | "prove" => Ok(true),
             _ if takes_token(operation) => {
                 let id = token::verify(self.local.store(), credential).await?;
                 Ok(id.inspect(|id| tracing::info!(token = id, operation, "a server token is used")).is_some())
@@ -121,6 +130,11 @@ impl Endpoint {
             "status" => {
                 let stalled = api_client::progress::stalls().iter().map(|stall| stall.component.to_owned()).collect();
                 json!(Status::new(&state, self.version, stalled))
+            }
+            "prove" => {
+                // Anybody may ask, so a bad request is no cause for a line in the log.
+                let question: String = read(content).await.unwrap_or_default();
+                json!(self.chosen.answer(store, &question).await?)
             }
             "settings" => json!(Settings {
                 ranges: self.node.ranges.to_string(),

@@ -1,6 +1,7 @@
 //! Tells a first start from the start of a server that has lost its whole data directory.
 //!
 //! Such a machine knows nothing of its cluster, but the other members still call its peer port several times a second.
+//! That needs them to be up, which [`founding`](super::founding) does not.
 
 use std::{
     collections::HashSet,

@@ -20,15 +20,18 @@
 //! | [`enrollment`] | its way from learner to voter |
 //! | [`changes`] | the rules for adding and removing members |
 //! | [`protocol`] | the requests between servers, and their client |
-//! | [`lost_disk`] | keeps a server that has lost its disk from creating a second cluster |
+//! | [`founding`] | whether a server with a list of all servers creates the cluster, or joins it |
+//! | [`lost_disk`] | keeps a server without that list from creating a second cluster after it has lost its disk |
 //! | [`peer`] | the store's peer port and certificates |
-//! | [`servers`], [`token`] | the records in the store |
+//! | [`servers`], [`token`], [`chosen`] | the records in the store |
 //! | [`state`] | the record on this machine |
 
 pub(crate) mod changes;
+pub mod chosen;
 pub mod commands;
 pub mod endpoint;
 mod enrollment;
+pub mod founding;
 pub mod identity;
 pub mod local;
 pub(crate) mod lost_disk;

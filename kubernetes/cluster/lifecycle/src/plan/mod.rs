@@ -1,5 +1,6 @@
 //! One function for each decision. Those that concern only the machine are in this file.
 
+mod founding;
 mod join;
 mod meeting;
 mod rebuild;
@@ -7,6 +8,7 @@ mod start;
 mod succession;
 
 pub use self::{
+    founding::{Founding, founding},
     join::{Join, Reply, Token, has_new_token, join_server, join_worker, keeps_store},
     meeting::{Meeting, Standing},
     rebuild::{Answer, recover, restore},

@@ -1,7 +1,7 @@
 //! Discovers the cluster's certificate authority from its fingerprint. The API server sends the authority in its
 //! certificate chain, and is trusted only if that authority has signed its certificate.
 
-use std::{net::Ipv6Addr, sync::Arc, time::Duration};
+use std::{collections::HashSet, net::Ipv6Addr, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use credentials::certificates::{fingerprint, pem};
@@ -17,11 +17,23 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use trust::{verify_tls12_signature, verify_tls13_signature};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_PORT: u16 = 6443;
 
+/// The URLs in the setting `server`, which has commas between its addresses. There is at least one, and none repeats.
+pub fn server_urls(text: &str) -> anyhow::Result<Vec<String>> {
+    let mut urls = Vec::new();
+    for address in text.split(',') {
+        let url = server_url(address.trim())?;
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+    Ok(urls)
+}
+
 /// Completes an address that may lack the scheme or the port to the form `https://10.0.0.1:6443`.
-pub fn server_url(text: &str) -> anyhow::Result<String> {
+fn server_url(text: &str) -> anyhow::Result<String> {
     let url = match text.parse::<Ipv6Addr>() {
         Ok(address) => format!("https://[{address}]"),
         Err(_) if text.contains("://") => text.to_owned(),
@@ -34,10 +46,21 @@ pub fn server_url(text: &str) -> anyhow::Result<String> {
 
 /// Returns the certificate (PEM) of the authority with this fingerprint.
 pub async fn authority(server: &str, fingerprint: &str) -> anyhow::Result<String> {
+    let found = authorities(server, Some(fingerprint)).await?;
+    found.into_iter().next().context("the API server sent no certificate authority")
+}
+
+/// Returns the certificates (PEM) of the authorities that have signed the server's. Anybody may have made them.
+pub(super) async fn unverified_authorities(server: &str) -> anyhow::Result<Vec<String>> {
+    authorities(server, None).await
+}
+
+async fn authorities(server: &str, fingerprint: Option<&str>) -> anyhow::Result<Vec<String>> {
     let uri: Uri = server.parse()?;
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     let provider = Arc::new(trust::provider());
-    let pinned = Arc::new(PinnedAuthority { fingerprint: fingerprint.to_owned(), provider, found: Mutex::default() });
+    let fingerprint = fingerprint.map(str::to_owned);
+    let pinned = Arc::new(PinnedAuthority { fingerprint, provider, found: Mutex::default() });
     let config = ClientConfig::builder_with_provider(pinned.provider.clone())
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -49,15 +72,15 @@ pub async fn authority(server: &str, fingerprint: &str) -> anyhow::Result<String
         anyhow::Ok(())
     };
     timeout(TIMEOUT, handshake).await.with_context(|| server.to_owned())?.with_context(|| server.to_owned())?;
-    let found = pinned.found.lock().take().context("the API server sent no certificate authority")?;
-    Ok(pem(&found))
+    Ok(pinned.found.lock().iter().map(pem).collect())
 }
 
 #[derive(Debug)]
 struct PinnedAuthority {
-    fingerprint: String,
+    /// `None` takes every authority.
+    fingerprint: Option<String>,
     provider: Arc<CryptoProvider>,
-    found: Mutex<Option<CertificateDer<'static>>>,
+    found: Mutex<Vec<CertificateDer<'static>>>,
 }
 
 impl ServerCertVerifier for PinnedAuthority {
@@ -69,15 +92,22 @@ impl ServerCertVerifier for PinnedAuthority {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let matches = |other: &&CertificateDer<'_>| fingerprint(other).is_ok_and(|found| found == self.fingerprint);
+        let mut result = Err(Error::General("this is not the cluster that the token is for".into()));
+        let mut seen = HashSet::new();
         // After a rotation, a cross certificate with the same key comes before the authority's own.
-        let Some(authority) = intermediates.iter().rfind(matches) else {
-            return Err(Error::General("this is not the cluster that the token is for".into()));
-        };
-        let verifier = trust::ServerVerifier::new(vec![authority.clone().into_owned()]);
-        let verified = verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
-        *self.found.lock() = Some(authority.clone().into_owned());
-        Ok(verified)
+        for authority in intermediates.iter().rev() {
+            let Ok(offered) = fingerprint(authority) else { continue };
+            if self.fingerprint.as_ref().is_some_and(|pinned| *pinned != offered) || !seen.insert(offered) {
+                continue;
+            }
+            let verifier = trust::ServerVerifier::new(vec![authority.clone().into_owned()]);
+            let verified = verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now);
+            if verified.is_ok() {
+                self.found.lock().push(authority.clone().into_owned());
+            }
+            result = result.or(verified);
+        }
+        result
     }
 
     fn verify_tls12_signature(
@@ -104,7 +134,7 @@ impl ServerCertVerifier for PinnedAuthority {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rustls::{
         ServerConfig,
         pki_types::{PrivateKeyDer, pem::PemObject as _},
@@ -124,6 +154,24 @@ mod tests {
             assert_eq!(server_url(text).unwrap(), "https://[fd00::1]:6443");
         }
         assert!(server_url("a b").is_err());
+        assert_eq!(server_urls("b, a:1,b:6443").unwrap(), ["https://b:6443", "https://a:1"]);
+        assert!(server_urls("a,").is_err());
+    }
+
+    /// A server whose certificate is from `signer`, and which sends `offered` with it. Returns its URL too.
+    pub async fn listen(signer: &Authority, offered: &Authority) -> (String, TcpListener, TlsAcceptor) {
+        let hosts = ["127.0.0.1".to_owned()];
+        let identity = signer.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts }).unwrap();
+        let own = der(std::str::from_utf8(&identity.certificates).unwrap()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(&identity.key).unwrap();
+        let config = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own, der(offered.certificate()).unwrap()], key)
+            .unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (format!("https://{}", listener.local_addr().unwrap()), listener, TlsAcceptor::from(Arc::new(config)))
     }
 
     #[tokio::test]
@@ -132,23 +180,11 @@ mod tests {
         let ours = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
         let other = Authority::open(directory.path(), "other", "kubernetes").unwrap();
         let serve = async |signer: &Authority| {
-            let hosts = ["127.0.0.1".to_owned()];
-            let identity = signer.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts }).unwrap();
-            let mut chain = vec![der(std::str::from_utf8(&identity.certificates).unwrap()).unwrap()];
             // A man in the middle can send the real authority, but has no certificate that it signed.
-            chain.push(der(ours.certificate()).unwrap());
-            let key = PrivateKeyDer::from_pem_slice(&identity.key).unwrap();
-            let config = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_no_client_auth()
-                .with_single_cert(chain, key)
-                .unwrap();
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let server = format!("https://{}", listener.local_addr().unwrap());
+            let (server, listener, acceptor) = listen(signer, &ours).await;
             tokio::spawn(async move {
                 let (stream, _) = listener.accept().await.unwrap();
-                let _ = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
+                let _ = acceptor.accept(stream).await;
             });
             server
         };
@@ -156,6 +192,7 @@ mod tests {
         let found = authority(&serve(&ours).await, &known).await.unwrap();
         assert_eq!(der(&found).unwrap(), der(ours.certificate()).unwrap());
         assert!(authority(&serve(&other).await, &known).await.is_err());
+        assert!(unverified_authorities(&serve(&other).await).await.is_err());
         let error = authority(&serve(&ours).await, &"0".repeat(64)).await.unwrap_err();
         assert!(format!("{error:#}").contains("not the cluster"), "{error:#}");
         assert!(!crate::join::retry::is_unanswered(&error));

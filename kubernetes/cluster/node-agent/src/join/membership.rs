@@ -23,7 +23,11 @@ use schema::ObjectExt as _;
 use terminal::progress::Step;
 use time::OffsetDateTime;
 
-use super::{claim::claim, discovery, retry, token::Token};
+use super::{
+    claim::claim,
+    discovery, retry,
+    token::{Access, Token},
+};
 use crate::{node::Node, wireguard};
 
 /// The kubelet's links to its current certificates.
@@ -66,45 +70,63 @@ impl Membership {
     /// Combines the command line with the saved membership. This changes no file, so a mistake leaves a running
     /// worker alone.
     pub async fn plan(options: &JoinOptions, data_dir: &DataDir) -> anyhow::Result<Self> {
-        let server = discovery::server_url(&options.server)?;
-        let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
+        let servers = discovery::server_urls(&options.server)?;
+        let token = options.token.as_deref().filter(|token| !token.is_empty()).map(Token::for_worker).transpose()?;
         let given_name =
             options.cluster.node.node_name.as_deref().map(|name| name::node_name(Some(name))).transpose()?;
+        let contacting = || Step::begin(&format!("Contacting {}", servers.join(", ")));
         let Some(Saved { membership, certificate, is_expired }) = saved(data_dir)? else {
             let token = token.context("--token is missing: `rudder token` on a server prints it")?;
             let name = name::node_name(given_name.as_deref())?;
-            let _step = Step::begin(&format!("Contacting {server}"));
-            return retry::until_answered(|| Self::enroll(server.clone(), &token, name.clone(), true)).await;
+            let _step = contacting();
+            let enroll = || async { Self::enroll(token.verify_any(&servers).await?, name.clone(), true).await };
+            return retry::until_answered(enroll).await;
         };
         if let Some(name) = given_name.filter(|name| *name != membership.name) {
             bail!("--node-name {name}: this machine has joined as {}; `rudder reset` takes it out", membership.name);
         }
         let fingerprint = certificates::pem_fingerprint(&membership.authority)?;
-        let is_needed = |token: &Token| needs_token(&token.authority, &membership.authority, &certificate);
-        if let Some(token) = token.filter(|token| is_expired || is_needed(token)) {
-            let _step = Step::begin(&format!("Contacting {server}"));
-            let enroll = || Self::enroll(server.clone(), &token, membership.name.clone(), false);
+        let is_needed = |fingerprint: &str| is_expired || needs_token(fingerprint, &membership.authority, &certificate);
+        let may_be_needed = |token: &Token| match token {
+            Token::Printed { authority, .. } => is_needed(authority),
+            // It also fits a cluster that was created again, and a boot must not end this node's pods for that.
+            Token::Chosen(_) => is_expired || !options.is_boot(),
+        };
+        if let Some(token) = token.filter(may_be_needed) {
+            let _step = contacting();
+            let enroll = || async {
+                let access = token.verify_any(&servers).await?;
+                if !is_needed(&certificates::pem_fingerprint(&access.authority)?) {
+                    return Ok(None);
+                }
+                Self::enroll(access, membership.name.clone(), false).await.map(Some)
+            };
             // A node with a valid certificate starts without a server.
             let enrolled = if is_expired { retry::until_answered(enroll).await } else { enroll().await };
-            match enrolled {
+            match enrolled.transpose() {
+                None => {}
                 // A token from before `rudder replace-authority` may still be in a unit or in the environment.
-                Err(error) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
-                enrolled => return enrolled,
+                Some(Err(error)) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
+                Some(enrolled) => return enrolled,
             }
         }
         ensure!(!is_expired, "this node's certificate has expired: join again with a new --token from `rudder token`");
-        if server != membership.server {
-            let moved = discovery::authority(&server, &fingerprint).await;
-            moved.with_context(|| format!("this node stays with {}", membership.server))?;
+        if servers.contains(&membership.server) {
+            return Ok(membership);
         }
+        let fingerprint = &fingerprint;
+        let moved = retry::first_success(&servers, |server| async move {
+            discovery::authority(server, fingerprint).await.map(|_| server.to_owned())
+        });
+        let server = moved.await.with_context(|| format!("this node stays with {}", membership.server))?;
         Ok(Self { server, ..membership })
     }
 
-    async fn enroll(server: String, token: &Token, name: String, is_new: bool) -> anyhow::Result<Self> {
-        let authority = discovery::authority(&server, &token.authority).await?;
+    async fn enroll(access: Access, name: String, is_new: bool) -> anyhow::Result<Self> {
+        let Access { server, authority, credential } = access;
         let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
         let client =
-            Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?.with_retries();
+            Client::connect(&server, &trust, Some(api_client::Token::Fixed(credential.clone())))?.with_retries();
         let ranges = match cluster_info::read(&client).await {
             Err(error) if retry::is_unanswered(&error) => return Err(error),
             ranges => ranges.context("the cluster does not take the token: `rudder token` prints a new one")?,
@@ -127,7 +149,7 @@ impl Membership {
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error.into()),
         };
-        Ok(Self { name, server, authority, ranges, token: Some(token.secret.clone()), known_node })
+        Ok(Self { name, server, authority, ranges, token: Some(credential), known_node })
     }
 
     /// Whether this replaces a membership under another authority.

@@ -2,11 +2,17 @@
 
 use std::{io, time::Duration};
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, error::Elapsed, sleep};
 
 /// As in kubeadm.
 const PATIENCE: Duration = Duration::from_secs(300);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// No server can answer yet.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Unanswered(pub String);
 
 /// Repeats `request` while the server cannot be reached or cannot answer, for a limited time.
 pub async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(request: impl Fn() -> F) -> anyhow::Result<T> {
@@ -25,13 +31,33 @@ pub async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(request: i
     }
 }
 
-pub(super) fn is_unanswered(error: &anyhow::Error) -> bool {
+/// Asks all servers at once, and returns the first success. Without one, it returns a refusal if there is any.
+pub async fn first_success<'a, T, F: Future<Output = anyhow::Result<T>>>(
+    servers: &'a [String],
+    request: impl Fn(&'a str) -> F,
+) -> anyhow::Result<T> {
+    let mut results: FuturesUnordered<F> = servers.iter().map(|server| request(server)).collect();
+    let mut refusal = None;
+    let mut causes = Vec::new();
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(answer) => return Ok(answer),
+            Err(error) if is_unanswered(&error) => causes.push(format!("{error:#}")),
+            Err(error) => refusal = Some(error),
+        }
+    }
+    // A message is logged again when it changes.
+    causes.sort();
+    Err(refusal.unwrap_or_else(|| Unanswered(causes.join("; ")).into()))
+}
+
+pub fn is_unanswered(error: &anyhow::Error) -> bool {
     if let Some(error) = error.downcast_ref::<api_client::Error>() {
         return matches!(error, api_client::Error::Transport(_)) || matches!(error.code(), Some(429 | 500..));
     }
     // A certificate that is refused arrives as `InvalidData`.
     let is_network = |error: &io::Error| error.kind() != io::ErrorKind::InvalidData;
-    error.is::<Elapsed>() || error.downcast_ref().is_some_and(is_network)
+    error.is::<Elapsed>() || error.is::<Unanswered>() || error.downcast_ref().is_some_and(is_network)
 }
 
 #[cfg(test)]
@@ -53,5 +79,21 @@ mod tests {
         assert_eq!(waited(|| io::Error::from(io::ErrorKind::ConnectionRefused).into()).await, PATIENCE);
         assert_eq!(waited(|| status(503)).await, PATIENCE);
         assert_eq!(waited(|| status(401)).await, Duration::ZERO);
+    }
+
+    #[tokio::test]
+    async fn one_server_of_a_list_is_enough() {
+        let ask = async |servers: &[&str]| {
+            let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+            let request = async |server: &str| match server {
+                "hangs" => std::future::pending().await,
+                "200" => Ok(()),
+                code => Err(status(code.parse().unwrap())),
+            };
+            first_success(&servers, request).await.map_err(|error| is_unanswered(&error))
+        };
+        assert_eq!(ask(&["hangs", "401", "503", "200"]).await, Ok(()));
+        assert_eq!(ask(&["503", "401", "503"]).await, Err(false));
+        assert_eq!(ask(&["503", "503"]).await, Err(true));
     }
 }

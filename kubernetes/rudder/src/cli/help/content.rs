@@ -36,6 +36,7 @@ const FLAG_GROUPS: &[(&str, &[&str])] = &[
             "port",
             "tls-san",
             "virtual-ip",
+            "worker-token-",
             "apiserver-",
             "controller-manager-",
             "scheduler-",

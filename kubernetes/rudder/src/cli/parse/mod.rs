@@ -11,7 +11,7 @@ use std::{
     env,
     ffi::OsString,
     io,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
@@ -24,11 +24,10 @@ use cluster_config::{
         mentions, put_in_use,
     },
     data_dir::DataDir,
-    options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE, parts::Document},
-    yaml,
+    options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE, parts::Document, read_token},
 };
-use control_plane::membership::peer;
-use host::{address, families::HasFamily as _, privileges};
+use control_plane::membership::{chosen::ChosenTokens, founding};
+use host::privileges;
 use node_agent::join::discovery;
 
 use super::{Command, CommandLine, help, why};
@@ -98,8 +97,12 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
             }
             let (start, _) = parse_from(plain)?;
             options.first_server = start.options.first_server;
-            if let Some(Command::Join(join)) = start.command.filter(|_| !parsed.1.settings.contains_key("token")) {
-                control_plane::join::check_arguments(None, join.token.as_deref())?;
+            if let Some(Command::Join(join)) = start.command {
+                if !parsed.1.settings.contains_key("token") {
+                    control_plane::join::check_arguments(None, join.token.as_deref())?;
+                }
+                ChosenTokens::read(&join.cluster, join.token.as_deref())?;
+                options.first_server = founding::creator(&join)?;
             }
             Ok(parsed)
         }
@@ -107,22 +110,13 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
     }
 }
 
-/// All servers may have one file, whose `server` is the address of the first. A token proves that the cluster exists.
-/// A host name or a loopback address may lead each machine to itself, and a further address, such as keepalived's,
-/// may move between them.
+/// Without a chosen token, all servers may have one file whose `server` is the address of the first. A token proves
+/// that the cluster exists.
 fn first_server(join: &JoinOptions) -> Option<IpAddr> {
     let has_file = join.token_file.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
-    let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url))?;
-    let is_own = |server: SocketAddr| {
-        let family = server.ip().family();
-        let floating = network::floating::held();
-        let given = join.cluster.node.node_ip.as_ref().and_then(|given| given.of(family));
-        server.port() == join.cluster.port
-            && !server.ip().is_loopback()
-            && given.or_else(|| address::find(family, &[], &floating).ok()) == Some(server.ip())
-            && address::is_local(server.ip(), &floating).unwrap_or(false)
-    };
-    (join.control_plane && join.token.is_none() && !has_file && is_own(server)).then_some(server.ip())
+    let [server] = &discovery::server_urls(&join.server).ok()?[..] else { return None };
+    let own = founding::own_address(server, &join.cluster)?;
+    (join.control_plane && join.token.is_none() && !has_file).then_some(own.ip())
 }
 
 /// With `may_join`, the setting `server` turns plain `rudder` into `rudder join`.
@@ -197,7 +191,12 @@ fn parse_as(mut arguments: Vec<OsString>, may_join: bool) -> anyhow::Result<(Com
     match &mut line.command {
         // The first server creates the cluster, so it has no token, and no server to reach.
         Some(Command::Doctor(options)) if first_server(&options.join).is_some() => options.join.server.clear(),
-        Some(Command::Doctor(options)) => read_token_file(&mut options.join)?,
+        Some(Command::Doctor(options)) => {
+            read_token_file(&mut options.join)?;
+            if !options.join.server.is_empty() && founding::creator(&options.join)?.is_some() {
+                options.join.server.clear();
+            }
+        }
         None if !has_server => refuse_join_keys(&files, &line.options)?,
         Some(Command::CheckConfig(options)) if !has_server => refuse_join_keys(&files, options)?,
         _ => {}
@@ -329,9 +328,7 @@ fn read_token_file(options: &mut JoinOptions) -> anyhow::Result<()> {
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
     // A machine that has joined needs no token, so the file may have been deleted.
     if path.exists() || !(data_dir.is_worker() || data_dir.is_server()) {
-        let text = yaml::read_text(path).context("token-file")?;
-        // A token contains no quotes, but Terraform's output and `jq` put them around it.
-        options.token = Some(text.trim().trim_matches(['"', '\'']).to_owned());
+        options.token = Some(read_token(path).context("token-file")?);
     }
     Ok(())
 }

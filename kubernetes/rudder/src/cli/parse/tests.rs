@@ -179,6 +179,8 @@ fn a_server_in_the_file_makes_the_machine_join() {
     assert_eq!(joined("--mtu 1400"), ("https://a:1".into(), "secret".into(), true));
     assert_eq!(joined("join"), ("https://a:1".into(), "secret".into(), false));
     assert_eq!(joined("join b --token other"), ("b".into(), "other".into(), false));
+    let listed = parse_with(&[("c.yaml", b"server: [a, 'fd00::2']")], "").unwrap().command;
+    assert!(matches!(listed, Some(Command::Join(join)) if join.server == "a,fd00::2"));
     // These words are no server's address.
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("c.yaml");

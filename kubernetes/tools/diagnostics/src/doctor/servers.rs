@@ -8,13 +8,14 @@ use std::{
 use anyhow::Context as _;
 use api_client::{Client, ClientConfig};
 use api_types::core::ConfigMap;
-use cluster_config::cluster_info;
+use cluster_config::{cluster_info, options::JoinOptions};
 use control_plane::{
     join::{self, CLOCK_SKEW_MAX},
-    membership::peer,
+    membership::{founding, peer},
 };
+use futures::future::try_join_all;
 use http::{Request, header};
-use node_agent::join::discovery;
+use node_agent::join::{discovery, token::Token};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{ANSWER_TIMEOUT, Outcome, setup::Setup};
@@ -61,18 +62,25 @@ impl Contact {
         Self { name: server.label().to_owned(), closed_peer_port, untrusted, ..contact }
     }
 
-    /// Only the token's fingerprint is used. Its secret is not sent.
-    pub async fn before_join(server: &str, token: Option<&str>) -> anyhow::Result<Self> {
-        let token = token.map(str::trim).filter(|token| !token.is_empty());
-        join::check_arguments(Some(server), token)?;
-        let url = discovery::server_url(server)?;
-        let mut contact = Self::measure(&url).await;
+    /// The servers to join, without this machine if it is in their list. The token's secret is not sent.
+    pub async fn before_join(options: &JoinOptions) -> anyhow::Result<Vec<Self>> {
+        let token = options.token.as_deref().map(str::trim).filter(|token| !token.is_empty());
+        let mut urls = discovery::server_urls(&options.server).context("--server")?;
+        let token = token.map(|token| join::parse_any(token, options.control_plane)).transpose()?;
+        if urls.len() > 1 {
+            urls.retain(|url| founding::own_address(url, &options.cluster).is_none());
+        }
+        try_join_all(urls.iter().map(|url| Self::with_token(url, token.as_ref()))).await
+    }
+
+    async fn with_token(url: &str, token: Option<&Token>) -> anyhow::Result<Self> {
+        let mut contact = Self::measure(url).await;
         if contact.unreachable.is_none() {
-            let client = anonymous(&url)?;
+            let client = anonymous(url)?;
             let info = client.api::<ConfigMap>().get(cluster_info::NAMESPACE, cluster_info::NAME);
             contact.cluster_info = timeout(ANSWER_TIMEOUT, info).await.ok().and_then(Result::ok);
-            if let Some(fingerprint) = token.and_then(|token| token.rsplit('.').next()) {
-                let verified = discovery::authority(&url, fingerprint).await;
+            if let Some(token) = token {
+                let verified = token.verify(url).await;
                 contact.untrusted = verified.err().map(|error| error.root_cause().to_string());
                 // Its address ranges would end up in firewall commands for root.
                 contact.cluster_info.take_if(|_| contact.untrusted.is_some());

@@ -60,7 +60,7 @@ pub struct Setup {
 
 impl Setup {
     pub async fn read(join: JoinOptions) -> anyhow::Result<Self> {
-        let mut options = join.cluster;
+        let mut options = join.cluster.clone();
         let data_dir = DataDir::at(&options.node.data.data_dir);
         let process = machine::lock_holder(&data_dir);
         if process.is_some() {
@@ -73,9 +73,7 @@ impl Setup {
         let others = async {
             match &machine {
                 Some(machine) => anyhow::Ok(survey(machine).await),
-                None if joins => {
-                    Ok((vec![Contact::before_join(&join.server, join.token.as_deref()).await?], Vec::new(), None))
-                }
+                None if joins => Ok((Contact::before_join(&join).await?, Vec::new(), None)),
                 None => Ok((Vec::new(), Vec::new(), None)),
             }
         };
