@@ -12,19 +12,22 @@
     server_token: "{{ lookup('password', inventory_dir ~ '/tokens/server', **random) }}"
     worker_token: "{{ lookup('password', inventory_dir ~ '/tokens/worker', **random) }}"
     files:
+      # The empty `token` removes one that config.yaml may have.
       server:
-        config.yaml: |
-          server: {{ groups.servers | to_json }}
-          control-plane: true
-          token-file: /etc/rudder/token
-          worker-token-file: /etc/rudder/worker-token
         token: "{{ server_token }}"
         worker-token: "{{ worker_token }}"
-      worker:
-        config.yaml: |
+        config.yaml.d/cluster.yaml: |
           server: {{ groups.servers | to_json }}
+          control-plane: true
+          token:
           token-file: /etc/rudder/token
+          worker-token-file: /etc/rudder/worker-token
+      worker:
         token: "{{ worker_token }}"
+        config.yaml.d/cluster.yaml: |
+          server: {{ groups.servers | to_json }}
+          token:
+          token-file: /etc/rudder/token
     own_files: "{{ files.server if 'servers' in group_names else files.worker }}"
 
   tasks:
@@ -35,8 +38,21 @@
     - name: Install it
       ansible.builtin.command: {cmd: apt-get install --yes /var/cache/rudder.deb, creates: /usr/bin/rudder}
 
+    # Release 0.4.0 would refuse the settings and the tokens at its next start.
+    - name: Ask which settings the installed release has
+      ansible.builtin.command: rudder --help
+      register: help
+      changed_when: false
+
+    - name: Write nothing unless every machine takes chosen tokens
+      ansible.builtin.assert:
+        that: "'--worker-token-file' in help.stdout"
+        fail_msg: This machine's Rudder is too old. Upgrade all machines first.
+        quiet: true
+      any_errors_fatal: true
+
     - name: Create the directory of the settings
-      ansible.builtin.file: {path: /etc/rudder, state: directory, mode: "755"}
+      ansible.builtin.file: {path: /etc/rudder/config.yaml.d, state: directory, mode: "755"}
 
     - name: Write the settings and the tokens
       ansible.builtin.copy: {content: "{{ own_files[item] }}", dest: "/etc/rudder/{{ item }}", mode: "600"}
