@@ -71,6 +71,7 @@ pub const NOT_IN_CI: &Table = &[
             "credentials::rotation::",
             "dev::twenty_run",
             "membership::a_lost_majority",
+            "notifications::",
             "upgrade::",
             "why::",
         ],
