@@ -75,6 +75,8 @@ pub fn join_server(disk: &Disk, token: Option<&Token>, reply: Reply, is_boot: bo
     let is_left_behind = matches!(reply, Reply::IsNoMember | Reply::RejectsKeys);
     let fetches = match record.stage {
         Stage::Joining if disk.store.is_some() && !is_left_behind => return Ok(Join::Resume),
+        // A typed command has fetched the keys, and the service may find a useless token in its settings.
+        Stage::Joining if is_boot && reply == Reply::Unknown && has_new_token(disk, token) => false,
         Stage::Copying | Stage::Joining => token.is_some(),
         // An only server has nobody to get its store from, unless one answers.
         Stage::Member if is_boot && !record.has_others && reply == Reply::Unknown => false,
@@ -118,5 +120,19 @@ mod tests {
             assert!(join_server(&disk, Some(&typed), reply, false).is_err());
         }
         assert_eq!(join_server(&disk, None, Reply::Unknown, true), Ok(Join::Start));
+    }
+
+    #[test]
+    fn the_service_goes_on_with_a_typed_join_whatever_unknown_token_it_has() {
+        let join = |stage, id: &str, reply, is_boot: bool| {
+            let record = Record { stage, token: Some("fresh".into()), ..Record::default() };
+            let disk = Disk { role: Role::Server(record), ..Disk::default() };
+            join_server(&disk, Some(&Token { id: id.into(), is_typed: !is_boot }), reply, is_boot)
+        };
+        assert_eq!(join(Stage::Joining, "stale", Reply::Unknown, true), Ok(Join::Start));
+        assert_eq!(join(Stage::Joining, "fresh", Reply::Unknown, true), Ok(Join::Fetch));
+        assert_eq!(join(Stage::Joining, "valid", Reply::IsNoMember, true), Ok(Join::Fetch));
+        assert_eq!(join(Stage::Joining, "stale", Reply::Unknown, false), Ok(Join::Fetch));
+        assert_eq!(join(Stage::Copying, "stale", Reply::Unknown, true), Ok(Join::Fetch));
     }
 }
