@@ -56,6 +56,9 @@ fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
 /// Joins the cluster. Then it runs the node until `stop`, or hands it over to systemd.
 pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
     preflight::programs(&options.cluster.node)?;
+    if is_for_service(&options) {
+        unit::check_can_install(&typed_arguments())?;
+    }
     if options.control_plane {
         return join_as_server(options, stop).await;
     }
@@ -104,11 +107,15 @@ fn is_for_service(options: &JoinOptions) -> bool {
     !options.foreground && unit::is_available() && !unit::is_main_process()
 }
 
-/// Makes rudder.service run this command line, without the token.
+/// This command line, without the token.
+fn typed_arguments() -> Vec<String> {
+    without_token(env::args_os().skip(1)).iter().map(|word| word.to_string_lossy().into_owned()).collect()
+}
+
+/// Makes rudder.service run this command line.
 async fn install_service(data_dir: &DataDir) -> anyhow::Result<()> {
     // Values from /etc/default/rudder are left out, so that they can be changed there.
-    let arguments = without_token(env::args_os().skip(1));
-    let mut arguments: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut arguments = typed_arguments();
     arguments.extend(["--foreground".to_owned(), format!("--data-dir={}", data_dir.path().display())]);
     // The service has another working directory.
     arguments.extend(config_file::given().map(|path| format!("--config={}", path.display())));
