@@ -20,6 +20,7 @@
 //! Invariants:
 //! - A problem ends only if a check has looked for it.
 //! - An event leaves the record only when the webhook has accepted it, or when too many wait.
+//! - A trial sends nothing.
 //! - No error, log line or object has one of the URLs.
 
 mod message;

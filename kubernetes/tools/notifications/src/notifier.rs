@@ -71,13 +71,18 @@ impl Notifier {
     }
 
     async fn round(&self, storage: &Storage, memory: &mut Memory, stop: &CancellationToken) -> anyhow::Result<()> {
+        // A trial has the original's settings and record, so its messages would pass for the original's.
+        if State::read(&self.data_dir())?.is_some_and(|state| state.descent().is_trial()) {
+            return Ok(());
+        }
         match &self.webhook {
             Some(webhook) => self.notify(webhook, storage, memory, stop).await?,
             None => drop(storage.load().await.context("the store does not answer")?),
         }
         // Any failure above withholds the heartbeat, since the dead man's switch is then the only way to tell.
         let Some(heartbeat) = &self.heartbeat else { return Ok(()) };
-        if is_copy(&self.data_dir())? {
+        // The heartbeat of a clone would hide the loss of the original.
+        if node_agent::machine::may_be_clone(&self.data_dir()) {
             return Ok(());
         }
         stop.run_until_cancelled(heartbeat.send(Request::default())).await.unwrap_or(Ok(()))
@@ -136,8 +141,39 @@ impl Notifier {
     }
 }
 
-/// The heartbeat of a trial or a clone with the same settings would hide the loss of the original.
-fn is_copy(data_dir: &DataDir) -> anyhow::Result<bool> {
-    let is_trial = State::read(data_dir)?.is_some_and(|state| state.descent().is_trial());
-    Ok(is_trial || node_agent::machine::may_be_clone(data_dir))
+#[cfg(test)]
+mod tests {
+    use api_client::Trust;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_trial_contacts_nobody_until_it_is_promoted() {
+        let directory = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let receiver = Some(Receiver::new("the receiver", url.parse().unwrap()));
+        let notifier = Notifier {
+            scope: Scope::Cluster,
+            options: ClusterOptions::parse(["--data-dir", directory.path().to_str().unwrap()]).unwrap(),
+            server: "m1".into(),
+            client: Client::connect(&url, &Trust::default(), None).unwrap(),
+            webhook: receiver.clone(),
+            heartbeat: receiver,
+        };
+        let connects = async |notifier: &Notifier, is_promoted| {
+            let mut state = State { is_promoted, ..State::default() };
+            state.lineage.get_or_insert_default().trials.push("drill".into());
+            state.write(&notifier.data_dir()).unwrap();
+            let storage = Storage::new(notifier.client.clone(), notifier.scope, &notifier.server);
+            let (mut memory, stop) = (Memory::default(), CancellationToken::new());
+            tokio::select! {
+                result = notifier.round(&storage, &mut memory, &stop) => result.map(|()| false).unwrap(),
+                _ = listener.accept() => true,
+            }
+        };
+        assert!(!connects(&notifier, false).await);
+        assert!(connects(&Notifier { webhook: None, ..notifier.clone() }, true).await);
+    }
 }
