@@ -54,10 +54,26 @@ struct Saved {
     is_expired: bool,
 }
 
+/// The place of the authority with this fingerprint among `authorities`.
+fn position(fingerprint: &str, authorities: &str) -> Option<usize> {
+    let known = certificates::pem_blocks(authorities);
+    known.iter().position(|pem| certificates::pem_fingerprint(pem).is_ok_and(|found| found == fingerprint))
+}
+
+/// A chosen token also fits a cluster that was created again, and a boot must not end this node's pods for that.
+fn check_stays(token: &Token, is_boot: bool, fingerprint: &str, authorities: &str) -> anyhow::Result<()> {
+    ensure!(
+        !is_boot || !matches!(token, Token::Chosen(_)) || position(fingerprint, authorities).is_some(),
+        "this node's certificate has expired, and the cluster has another certificate authority than the one that it \
+         has joined. To move it there, type `rudder join`, or run `rudder reset`"
+    );
+    Ok(())
+}
+
 /// Whether a token for the authority with this fingerprint is needed to get a certificate that the cluster accepts.
 fn needs_token(fingerprint: &str, authorities: &str, certificate: &str) -> bool {
     let known = certificates::pem_blocks(authorities);
-    match known.iter().position(|pem| certificates::pem_fingerprint(pem).is_ok_and(|found| found == fingerprint)) {
+    match position(fingerprint, authorities) {
         None => true,
         // A rotation may have ended before this node renewed its certificate.
         Some(0) => known.len() > 1 && !certificates::is_signed_by(certificate, authorities),
@@ -89,16 +105,18 @@ impl Membership {
         let is_needed = |fingerprint: &str| is_expired || needs_token(fingerprint, &membership.authority, &certificate);
         let may_be_needed = |token: &Token| match token {
             Token::Printed { authority, .. } => is_needed(authority),
-            // It also fits a cluster that was created again, and a boot must not end this node's pods for that.
+            // At a boot, it only replaces an expired certificate: see `check_stays`.
             Token::Chosen(_) => is_expired || !options.is_boot(),
         };
         if let Some(token) = token.filter(may_be_needed) {
             let _step = contacting();
             let enroll = || async {
                 let access = token.verify_any(&servers).await?;
-                if !is_needed(&certificates::pem_fingerprint(&access.authority)?) {
+                let offered = certificates::pem_fingerprint(&access.authority)?;
+                if !is_needed(&offered) {
                     return Ok(None);
                 }
+                check_stays(&token, options.is_boot(), &offered, &membership.authority)?;
                 Self::enroll(access, membership.name.clone(), false).await.map(Some)
             };
             // A node with a valid certificate starts without a server.
@@ -267,6 +285,19 @@ fn parse(path: &Path) -> anyhow::Result<serde_json::Value> {
 mod tests {
     use super::*;
     use credentials::certificates::{Authority, Subject};
+
+    #[test]
+    fn a_chosen_token_moves_no_node_to_another_authority_at_a_boot() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, other] = ["own", "other"].map(|name| Authority::open(directory.path(), name, name).unwrap());
+        let token = Token::for_worker("c40e97d15b3a826f0d7c419be65f2a83719e04cd58b6a3f2e1907d4c6ab85f30").unwrap();
+        let joins = |offered: &Authority, is_boot| {
+            let fingerprint = certificates::pem_fingerprint(offered.certificate()).unwrap();
+            check_stays(&token, is_boot, &fingerprint, own.certificate()).is_ok()
+        };
+        assert!(joins(&own, true) && joins(&other, false));
+        assert!(!joins(&other, true));
+    }
 
     #[test]
     fn during_a_rotation_only_a_node_that_was_left_behind_uses_a_token() {
