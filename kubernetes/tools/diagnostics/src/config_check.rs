@@ -28,9 +28,12 @@ pub fn run(options: &ClusterOptions) -> anyhow::Result<()> {
     preflight::tls_names(&options.tls_san)?;
     network::NodeNetwork { mtu: node.mtu, ..network::NodeNetwork::new("") }.check().context("--mtu")?;
     join::check_arguments(config_file::value("server"), config_file::value("token"))?;
-    ChosenTokens::read(options, None)?;
+    let data_dir = DataDir::at(&node.data.data_dir);
+    if !data_dir.is_worker() {
+        ChosenTokens::read(options, None)?;
+    }
     // An existing cluster has stored ranges in place of the defaults.
-    if config_file::value("server").is_none() && !DataDir::at(&node.data.data_dir).is_server() {
+    if config_file::value("server").is_none() && !data_dir.is_server() {
         checks::check_new_ranges(options)?;
     }
     parts::check_server(options)?;

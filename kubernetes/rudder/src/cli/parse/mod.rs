@@ -101,7 +101,12 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
                 if !parsed.1.settings.contains_key("token") {
                     control_plane::join::check_arguments(None, join.token.as_deref())?;
                 }
-                ChosenTokens::read(&join.cluster, join.token.as_deref())?;
+                if join.control_plane {
+                    ChosenTokens::read(&join.cluster, join.token.as_deref())?;
+                } else {
+                    // A worker ignores it, since machines may share their settings.
+                    options.worker_token_file = None;
+                }
                 options.first_server = founding::creator(&join)?;
             }
             Ok(parsed)
