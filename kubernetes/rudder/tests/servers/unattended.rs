@@ -8,6 +8,7 @@ use crate::membership::{has, members, write};
 const SERVER_TOKEN: &str = "9f2b6c1de07a48533cb1f6e4a98d0275e31c7b5a60f4d8929bd3a7c05e186f4b";
 const WORKER_TOKEN: &str = "c40e97d15b3a826f0d7c419be65f2a83719e04cd58b6a3f2e1907d4c6ab85f30";
 const NEXT_TOKEN: &str = "5d81f3a7096ec24b7a3f58d01c96e4b2308fd7a615ce49b0e27a6d93f18c054e";
+const NEXT_WORKER_TOKEN: &str = "e7306b94f1ad52c8047e9b3d6a1f85c2d90b74e3185fa6c02b8d497e3a61f0c5";
 
 fn list(servers: &[&Machine]) -> String {
     let addresses: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
@@ -41,6 +42,8 @@ pub async fn machines_form_one_cluster_in_any_order_and_no_second_one(lab: Lab) 
     worker.write("/etc/rudder/config.yaml", &list(&servers));
     worker.write("/etc/rudder/token", WORKER_TOKEN);
     a.must("rudder check-config");
+    // A worker's start ignores this setting.
+    worker.must("rudder check-config --worker-token-file /etc/rudder/missing");
     for machine in [&worker, &c, &a] {
         machine.spawn("");
     }
@@ -58,6 +61,7 @@ pub async fn machines_form_one_cluster_in_any_order_and_no_second_one(lab: Lab) 
     a.kill().await;
     tokio::join!(a.start(""), b.ready(), c.ready(), worker.ready());
     assert_eq!(members(&c), "m1 m2 m3");
+    worker.must("rudder check-config --config /dev/null --worker-token-file /etc/rudder/missing");
     b.client().get(&NODES, "", worker.name()).await.unwrap();
     let public = b.client().get(&CONFIG_MAPS, "kube-public", "cluster-info").await.unwrap();
     assert!(!public.to_string().contains("jws-kubeconfig"), "{public}");
@@ -113,7 +117,19 @@ pub async fn a_chosen_token_is_revoked_like_any_other(lab: Lab) {
     assert!(doctor(SERVER_TOKEN).contains("1 of 1 other server reached"));
 
     let [former, revoked] = ["server", "worker"].map(|role| chosen(role).remove(0));
+    // The workers' token gets into the servers' file, and then the two files are swapped.
+    a.write("/etc/rudder/token", WORKER_TOKEN);
+    a.restart().await;
+    logs(&a, "both chosen tokens are ignored").await;
+    a.write("/etc/rudder/worker-token", SERVER_TOKEN);
+    a.restart().await;
+    logs(&a, "`token` is ignored, because it is or was the workers' token").await;
+    logs(&a, "`worker-token-file` is ignored, because it is or was the servers' token").await;
+    assert_eq!([chosen("server"), chosen("worker")].concat(), [former.as_str(), revoked.as_str()]);
+    b.refused(&as_server(WORKER_TOKEN), "does not know this token");
+
     a.must(&format!("rudder token revoke {revoked}"));
+    a.write("/etc/rudder/worker-token", WORKER_TOKEN);
     a.write("/etc/rudder/token", NEXT_TOKEN);
     a.restart().await;
     logs(&a, &format!("the token {revoked} in `worker-token-file` is revoked")).await;
@@ -124,9 +140,9 @@ pub async fn a_chosen_token_is_revoked_like_any_other(lab: Lab) {
     a.must("rudder rotate authority --keep-old");
     assert!(doctor(NEXT_TOKEN).contains("1 of 1 other server reached"));
     a.must("rudder rotate authority");
-    a.write("/etc/rudder/worker-token", SERVER_TOKEN);
+    a.write("/etc/rudder/worker-token", NEXT_WORKER_TOKEN);
     a.restart().await;
     logs(&a, "in `token` is revoked").await;
     b.refused(&as_server(NEXT_TOKEN), "does not know this token");
-    b.start(as_worker(SERVER_TOKEN).trim_start_matches("rudder ")).await;
+    b.start(as_worker(NEXT_WORKER_TOKEN).trim_start_matches("rudder ")).await;
 }

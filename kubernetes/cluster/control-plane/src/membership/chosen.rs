@@ -4,6 +4,8 @@
 //! the answer that vouches for the authority. Whatever revokes ordinary tokens therefore revokes this one too. The
 //! record of the registration stays, so that a revoked token does not return from the settings. The token itself is not
 //! stored.
+//!
+//! A key keeps the role in which it was first registered, since a worker that has the servers' token can fetch all keys.
 
 use std::sync::{
     Arc,
@@ -37,6 +39,10 @@ struct Registration {
     answer: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("it has the servers' token, which would give each worker the cluster's keys")]
+struct SameToken;
+
 /// Those in this server's settings.
 #[derive(Clone)]
 pub struct ChosenTokens {
@@ -59,6 +65,11 @@ impl ChosenTokens {
     pub fn for_start(options: &ClusterOptions, given: Option<&str>) -> anyhow::Result<Self> {
         match Self::read(options, given) {
             Err(error) if DataDir::at(&options.node.data.data_dir).is_server() => {
+                // Either file may be the wrong one.
+                if error.is::<SameToken>() {
+                    tracing::warn!("both chosen tokens are ignored: {error:#}");
+                    return Ok(Self { tokens: Vec::new(), has_tried: Arc::default() });
+                }
                 tracing::warn!("a setting is ignored: {error:#}");
                 Self::read(&ClusterOptions { worker_token_file: None, ..options.clone() }, given)
             }
@@ -105,10 +116,14 @@ fn read_for_workers(options: &ClusterOptions, servers_token: Option<&str>) -> an
     let read = |path| {
         let text = read_token(path)?;
         let is_servers = servers_token.is_some_and(|token| token.trim().eq_ignore_ascii_case(&text));
-        ensure!(!is_servers, "it has the servers' token, which would give each worker the cluster's keys");
+        ensure!(!is_servers, SameToken);
         ChosenToken::parse(&text, Role::Worker)
     };
     options.worker_token_file.as_deref().map(read).transpose().context("--worker-token-file")
+}
+
+fn prefix(role: Role) -> String {
+    format!("{PREFIX}{}/", role.name())
 }
 
 /// The store has the servers' tokens, and the API has the workers'.
@@ -123,25 +138,37 @@ impl Registry<'_> {
     async fn ensure(&self, chosen: &ChosenToken) -> anyhow::Result<()> {
         let role = chosen.role;
         let id = chosen.id();
-        let prefix = format!("{PREFIX}{}/", role.name());
-        let registered = servers::read_prefix::<Registration>(self.store, Get::prefix(prefix.clone()), &prefix).await?;
-        if registered.iter().any(|(known, _)| *known == id) {
+        let setting = role.setting();
+        let other = chosen.in_other_role();
+        if self.registered(other.role).await?.contains(&other.id()) {
+            let owner = other.role.name();
+            tracing::warn!("the token in `{setting}` is ignored, because it is or was the {owner}s' token");
+            return Ok(());
+        }
+        let registered = self.registered(role).await?;
+        if registered.contains(&id) {
             if !self.exists(role, &id).await? {
-                let setting = role.setting();
                 tracing::warn!("the token {id} in `{setting}` is revoked: choose a new one for machines that join");
             }
             return Ok(());
         }
-        for (former, _) in &registered {
+        for former in &registered {
             self.revoke(role, former).await?;
         }
         let fingerprint = worker_token::own_fingerprint(self.data_dir)?;
         self.put(role, &id, &chosen.secret(&fingerprint)).await?;
         let registration =
             Registration { question: token::hash(&chosen.question(&fingerprint)), answer: chosen.answer(&fingerprint) };
-        self.store.put(Put::new(format!("{prefix}{id}"), serde_json::to_vec(&registration)?)).await?;
+        self.store.put(Put::new(prefix(role) + &id, serde_json::to_vec(&registration)?)).await?;
         tracing::info!(token = id, role = role.name(), "machines can join with the chosen token");
         Ok(())
+    }
+
+    /// The ids of all tokens that this role has had.
+    async fn registered(&self, role: Role) -> anyhow::Result<Vec<String>> {
+        let prefix = prefix(role);
+        let all = servers::read_prefix::<Registration>(self.store, Get::prefix(prefix.clone()), &prefix).await?;
+        Ok(all.into_iter().map(|(id, _)| id).collect())
     }
 
     async fn exists(&self, role: Role, id: &str) -> anyhow::Result<bool> {

@@ -85,6 +85,15 @@ impl ChosenToken {
         Ok(Self { key: hmac::Key::new(hmac::HMAC_SHA256, &key), role })
     }
 
+    /// The same key as a token of the other role.
+    pub fn in_other_role(&self) -> Self {
+        let role = match self.role {
+            Role::Server => Role::Worker,
+            Role::Worker => Role::Server,
+        };
+        Self { key: self.key.clone(), role }
+    }
+
     /// A value that only a holder of the token can compute. Each use has a `purpose` of its own.
     pub fn sign(&self, purpose: &str, subject: &str) -> hmac::Tag {
         hmac::sign(&self.key, self.message(purpose, subject).as_bytes())
