@@ -18,8 +18,8 @@ fn list(servers: &[&Machine]) -> String {
 fn configure_server(machine: &Machine, servers: &[&Machine]) {
     let config = list(servers) + "control-plane: true\nworker-token-file: /etc/rudder/worker-token";
     machine.write("/etc/rudder/config.yaml", &config);
-    machine.write("/etc/rudder/token", &format!("{SERVER_TOKEN}\n"));
-    machine.write("/etc/rudder/worker-token", &format!("\u{feff}{WORKER_TOKEN}\r\n"));
+    machine.write("/etc/rudder/token", format!("{SERVER_TOKEN}\n"));
+    machine.write("/etc/rudder/worker-token", format!("\u{feff}{WORKER_TOKEN}\r\n"));
 }
 
 async fn logs(machine: &Machine, text: &str) {
@@ -39,7 +39,7 @@ pub async fn machines_form_one_cluster_in_any_order_and_no_second_one(lab: Lab) 
     let [a, b, c, worker] = lab.machines();
     let servers = [&a, &b, &c];
     servers.iter().for_each(|server| configure_server(server, &servers));
-    worker.write("/etc/rudder/config.yaml", &list(&servers));
+    worker.write("/etc/rudder/config.yaml", list(&servers));
     worker.write("/etc/rudder/token", WORKER_TOKEN);
     a.must("rudder check-config");
     // A worker's start ignores this setting.
