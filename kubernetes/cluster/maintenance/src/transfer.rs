@@ -33,6 +33,11 @@ const CHECKSUMS: &str = "SHA256SUMS";
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// The context of an error that a later attempt may not have, as while a server restarts.
+#[derive(Debug, thiserror::Error)]
+#[error("the transfer has failed")]
+pub(crate) struct Unavailable;
+
 /// The files of one maintenance on this machine.
 pub(crate) fn directory(data_dir: &DataDir, id: &str) -> PathBuf {
     data_dir.upgrades().join(id)
@@ -151,12 +156,13 @@ pub fn discard(data_dir: &DataDir, spec: &Spec) {
 /// Fetches a machine's package. The file is complete and has the recorded checksum if this succeeds.
 pub(crate) async fn fetch(client: &Client, upgrade: &Upgrade, package: &Package, path: &Path) -> anyhow::Result<()> {
     let request = Request::get(format!("{PREFIX}{}", offered_name(&upgrade.key, &package.sha256))).body(body(""))?;
-    let response = timeout(STALL_TIMEOUT, client.send(request)).await.context("no answer")??;
+    let response = timeout(STALL_TIMEOUT, client.send(request)).await.context(Unavailable)?.context(Unavailable)?;
     let status = response.status();
     let mut content = chunks_of_body(response.into_body());
     if !status.is_success() {
-        let text = timeout(STALL_TIMEOUT, content.try_next()).await.context("no answer")??;
-        bail!("{status}: {}", String::from_utf8_lossy(&text.unwrap_or_default()));
+        let text = timeout(STALL_TIMEOUT, content.try_next()).await.context(Unavailable)?.context(Unavailable)?;
+        let error = anyhow!("{status}: {}", String::from_utf8_lossy(&text.unwrap_or_default()));
+        return Err(if status == StatusCode::NOT_FOUND { error } else { error.context(Unavailable) });
     }
     let (sha256, _) = save(content, path, package.bytes).await?;
     ensure!(sha256 == package.sha256, "the package does not match its recorded checksum");
@@ -180,8 +186,8 @@ async fn save(mut content: Chunks, path: &Path, bytes_max: u64) -> anyhow::Resul
     let mut hash = Sha256::new();
     let mut bytes = 0;
     loop {
-        let next = timeout(STALL_TIMEOUT, content.try_next()).await.context("the transfer has stalled")?;
-        let Some(chunk) = next? else { break };
+        let next = timeout(STALL_TIMEOUT, content.try_next()).await.context(Unavailable)?;
+        let Some(chunk) = next.context(Unavailable)? else { break };
         bytes += chunk.len() as u64;
         ensure!(bytes <= bytes_max, "the package is larger than recorded");
         hash.update(&chunk);
@@ -205,7 +211,7 @@ pub fn serve(data_dir: &DataDir, own_name: &str, admin: &Client, rest: Service) 
             let refusal = |status: StatusCode, text: String| Response::builder().status(status).body(body(text));
             match answered {
                 Ok(Some(response)) => Ok(response),
-                Ok(None) => Ok(refusal(StatusCode::NOT_FOUND, "no upgrade has this package".into())?),
+                Ok(None) => Ok(refusal(StatusCode::NOT_FOUND, "no running upgrade has this package".into())?),
                 Err(error) => Ok(refusal(StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}"))?),
             }
         }
@@ -232,8 +238,10 @@ async fn answer(
         return Ok(None);
     }
     if upgrade.origin == own_name {
-        let file = fs::File::open(directory(data_dir, &id).join(name)).await;
-        let file = file.with_context(|| format!("the server {own_name} no longer has the package"))?;
+        let file = match fs::File::open(directory(data_dir, &id).join(name)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
         let frames = chunks(file).map_ok(hyper::body::Frame::data).map_err(BoxError::from);
         return Ok(Some(Response::new(StreamBody::new(frames).boxed_unsync())));
     }
@@ -278,6 +286,16 @@ mod tests {
         assert!(Source::parse(&format!("{url}#sha256=abcd")).is_err());
         let source = Source::parse(&format!("{url}#sha256={}", "AB".repeat(32))).unwrap().remove(0);
         assert_eq!(source.to_string(), "example.org/rudder_0.5.0-1%2B1a2b_amd64.deb");
+    }
+
+    #[tokio::test]
+    async fn only_a_package_that_is_gone_ends_the_attempts() {
+        for (status, is_final) in [(503, false), (429, false), (404, true)] {
+            let respond = move |_| std::future::ready(Ok(Response::builder().status(status).body(body("")).unwrap()));
+            let client = Client::over(Service::new(tower::service_fn(respond)));
+            let error = fetch(&client, &Upgrade::default(), &Package::default(), Path::new("")).await.unwrap_err();
+            assert_eq!(!error.is::<Unavailable>(), is_final, "{status}");
+        }
     }
 
     #[tokio::test]

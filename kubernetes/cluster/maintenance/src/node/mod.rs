@@ -111,7 +111,10 @@ impl Agent {
         let mut next = journal.clone().unwrap_or_else(|| Journal::new(spec, format));
         let stage = journal.map(|journal| journal.outcome.stage);
         let done = match (status.step_of(&self.name), &spec.upgrade, stage) {
-            (Some(Step::Preparing), Some(upgrade), None) => self.prepare(spec, upgrade, format).await,
+            (Some(Step::Preparing), Some(upgrade), None) => match self.prepare(spec, upgrade, format).await {
+                Err(error) if error.is::<transfer::Unavailable>() => return Err(error),
+                prepared => prepared,
+            },
             (Some(Step::Upgrading), _, Some(Stage::Prepared)) => Ok(Stage::Ordered),
             (Some(Step::Upgrading), _, None) => Err(anyhow::anyhow!("it no longer has its package")),
             // A schedule goes by an annotation, which may be stale or forged.

@@ -135,8 +135,8 @@ pub async fn supervise(data_dir: &DataDir) -> anyhow::Result<()> {
         Err(error) => {
             tracing::error!("going back to the installed program: {error:#}");
             Err(match go_back(limit).await? {
-                Ok(()) => anyhow!("{error:#}. It is back on the former program"),
-                Err(further) => anyhow!("{error:#}. The former program runs again, but {further:#}"),
+                Ok(()) => anyhow!("{error:#}. The machine is back on the former program"),
+                Err(further) => anyhow!("{error:#}. The machine has gone back, but {further:#}"),
             })
         }
     };
@@ -160,7 +160,7 @@ async fn try_program(journal: &mut Journal, data_dir: &DataDir, limit: Duration)
     let before = Service::read(UNIT).await?;
     mount_bind(NEW, PROGRAM).context("cannot mount the new program")?;
     run("systemctl", &["restart", "--no-block", UNIT]).await?;
-    await_health(&before, limit).await.context("the new program")?;
+    await_health("the new program", &before, limit).await?;
     journal.record(Ok(Stage::Installing));
     journal.write(data_dir)
 }
@@ -187,7 +187,7 @@ async fn go_back(limit: Duration) -> anyhow::Result<anyhow::Result<()>> {
         unmount_new()?;
     }
     run("systemctl", &["start", "--no-block", UNIT]).await?;
-    Ok(await_health(&before, limit).await)
+    Ok(await_health("the former program", &before, limit).await)
 }
 
 async fn install(package: &Path, journal: &Journal, limit: Duration) -> anyhow::Result<()> {
@@ -201,11 +201,11 @@ async fn install(package: &Path, journal: &Journal, limit: Duration) -> anyhow::
         run("systemctl", &["restart", "--no-block", UNIT]).await?;
     }
     installed.context("the new program has worked, but its installation has failed")?;
-    await_health(&before, limit).await.context("after its installation, the new program")
+    await_health("the installed program", &before, limit).await
 }
 
 /// Waits until the start that follows `before` has made the node Ready, and has lasted.
-async fn await_health(before: &Service, limit: Duration) -> anyhow::Result<()> {
+async fn await_health(program: &str, before: &Service, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     let mut started: Option<String> = None;
     let mut ready_since: Option<Instant> = None;
@@ -214,7 +214,7 @@ async fn await_health(before: &Service, limit: Duration) -> anyhow::Result<()> {
         let is_new = ![before.invocation(), ""].contains(&service.invocation());
         if let Some(invocation) = is_new.then(|| started.get_or_insert_with(|| service.invocation().to_owned())) {
             if invocation != service.invocation() || !matches!(service.get("SubState"), "start" | "running") {
-                bail!("it has ended{}", last_words(invocation).await);
+                bail!("{program} has ended{}", last_words(invocation).await);
             }
             let is_ready = [SERVER_STATUS, WORKER_STATUS].iter().any(|text| service.get("StatusText").contains(text));
             ready_since = is_ready.then(|| ready_since.unwrap_or_else(Instant::now));
@@ -222,7 +222,7 @@ async fn await_health(before: &Service, limit: Duration) -> anyhow::Result<()> {
         match ready_since {
             Some(since) if since.elapsed() >= PROBATION => return Ok(()),
             None if Instant::now() >= deadline => {
-                bail!("it was not ready within {} s{}", limit.as_secs(), last_words(service.invocation()).await)
+                bail!("{program} was not ready within {} s{}", limit.as_secs(), last_words(service.invocation()).await)
             }
             _ => sleep(POLL_INTERVAL).await,
         }

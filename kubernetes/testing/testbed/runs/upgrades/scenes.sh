@@ -79,7 +79,7 @@ goes_back() {
   [ "$(running 1; running 4; on 1 dpkg -s rudder)" = "$before" ] || fail "the bad release has left something"
 }
 
-scene_exits() { goes_back 'it has ended.*out of order' exits 'echo out of order >&2; sleep 1; exit 1'; }
+scene_exits() { goes_back 'has ended.*out of order' exits 'echo out of order >&2; sleep 1; exit 1'; }
 scene_hangs() { goes_back 'not ready within 30 s' hangs 'trap "" TERM; exec sleep infinity'; }
 
 # It tells systemd that it has started, as a server does that finds no majority.
