@@ -14,7 +14,7 @@
 //! | [`options`] | the flags of a node, a server and a join |
 //! | [`built_ins`] | the parts that `--disable` turns off |
 //! | [`data_dir`] | the files of the data directory, and its lock |
-//! | [`unit`](mod@unit) | the package's systemd unit and its settings file |
+//! | [`unit`](mod@unit), [`unit_check`] | the package's systemd unit and its settings file; what may not go into it |
 //! | [`cluster_info`], [`ranges`] | the settings that all nodes share |
 //! | [`yaml`] | YAML in which every value knows its line |
 //! | `mistakes`, [`spelling`] | several errors as one; the valid name for a misspelt one |
@@ -32,4 +32,5 @@ pub mod ranges;
 pub mod registries;
 pub mod spelling;
 pub mod unit;
+pub mod unit_check;
 pub mod yaml;

@@ -2,11 +2,9 @@
 
 use std::{env, fs, io, path::Path, process::Stdio};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use host::files;
 use tokio::process::Command;
-
-use crate::{config_file::files::DEFAULT as CONFIG_FILE, options::notifications::URL_KEYS};
 
 pub const UNIT: &str = "rudder.service";
 const UNIT_FILE: &str = "/usr/lib/systemd/system/rudder.service";
@@ -87,7 +85,7 @@ pub async fn stop_and_clear_failure() -> io::Result<()> {
 }
 
 /// The variables of the caller's shell that go into the unit: all but those that the settings file has given.
-fn callers_variables() -> Vec<String> {
+pub(crate) fn callers_variables() -> Vec<String> {
     let file = fs::read_to_string(SETTINGS).unwrap_or_default();
     let from_file = settings(&file);
     let variables =
@@ -97,25 +95,7 @@ fn callers_variables() -> Vec<String> {
     variables.map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-/// Fails if [`install`] would put a credential into the unit, which every user can read.
-pub fn check_can_install(arguments: &[String]) -> anyhow::Result<()> {
-    refuse_credentials(&callers_variables(), arguments)
-}
-
-fn refuse_credentials(variables: &[String], arguments: &[String]) -> anyhow::Result<()> {
-    for key in URL_KEYS {
-        let variable = format!("RUDDER_{}", key.to_ascii_uppercase().replace('-', "_"));
-        for (name, given) in [(variable, variables), (format!("--{key}"), arguments)] {
-            ensure!(
-                !given.iter().any(|word| word.split('=').next() == Some(&name)),
-                "{name} is a credential, and every user could read it in {UNIT}: set `{key}` in {CONFIG_FILE} instead"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Makes the unit run `rudder` with these arguments, now and after every boot. [`check_can_install`] comes first.
+/// Makes the unit run `rudder` with these arguments, now and after every boot. `unit_check` must accept them.
 pub async fn install(arguments: &[String]) -> anyhow::Result<()> {
     files::write(Path::new(DROP_IN), &drop_in(&callers_variables(), arguments), 0o644)?;
     systemctl(&["daemon-reload"]).await?;
@@ -188,21 +168,6 @@ mod tests {
         );
         assert_eq!(text.lines().last(), Some(expected));
         assert!(text.contains("\nEnvironment=\"RUDDER_LOG=$5%%\"\n"), "{text}");
-    }
-
-    #[test]
-    fn no_credential_goes_into_the_unit() {
-        let check = |variable: &str, argument: &str| refuse_credentials(&[variable.into()], &[argument.into()]);
-        check("RUDDER_NOTIFY_INTERVAL=5m", "--notify-interval=5m").unwrap();
-        for (variable, argument) in [
-            ("RUDDER_NOTIFY_URL=https://chat.test/hunter2", "join"),
-            ("RUDDER_NOTIFY_HEARTBEAT_URL=https://ping.test/hunter2", "join"),
-            ("RUDDER_LOG=info", "--notify-url=https://chat.test/hunter2"),
-            ("RUDDER_LOG=info", "--notify-heartbeat-url"),
-        ] {
-            let error = check(variable, argument).unwrap_err().to_string();
-            assert!(error.contains("/etc/rudder/config.yaml") && !error.contains("hunter2"), "{error}");
-        }
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
 pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
     preflight::programs(&options.cluster.node)?;
     if is_for_service(&options) {
-        unit::check_can_install(&typed_arguments())?;
+        cluster_config::unit_check::check_can_install(&typed_arguments())?;
     }
     if options.control_plane {
         return join_as_server(options, stop).await;
