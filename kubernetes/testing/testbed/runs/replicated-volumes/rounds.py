@@ -161,7 +161,9 @@ class Cluster:
 
     def disk_fails_unreported(self, primary: str, idle: str) -> None:
         """Both machines die before a server hears of it. The disk works again, is back first, and must not go on."""
-        self.signal_server("STOP")
+        # A server that is only stopped would read the report later.
+        rule = ["INPUT", "-p", "tcp", "--dport", "6443", "!", "-i", "lo", "-j", "DROP"]
+        run(f"{MACHINES}/hosts", "run", "1", "iptables", "--insert", *rule)
         self.set_disk(primary, works=False)
         until("DRBD has detached the disk", lambda: "Diskless" in self.shell(primary, "cat /proc/drbd"))
         self.await_commit()
@@ -169,7 +171,7 @@ class Cluster:
         self.vm(idle, "off")
         self.vm(primary, "up")
         self.set_disk(primary, works=True)
-        self.signal_server("CONT")
+        run(f"{MACHINES}/hosts", "run", "1", "iptables", "--delete", *rule)
 
         def waits() -> bool:
             if "ro:Primary" in self.shell(primary, "cat /proc/drbd 2>/dev/null || :"):
