@@ -242,6 +242,9 @@ def main() -> None:
     order = [name for _ in range(0, options.count, len(names)) for name in random.sample(names, len(names))]
     cluster = Cluster()
     cluster.await_commit()
+    # A node unpacks the image at the pod's first start there, which is no part of a pause.
+    until("both copies are current", cluster.is_whole)
+    cluster.primary_is_drained(*cluster.nodes())
     pauses: dict[str, list[float]] = {}
     for number, name in enumerate(order[: options.count], 1):
         until("both copies are current", cluster.is_whole)
