@@ -165,7 +165,11 @@ impl Past {
         while let Some(covered) = abandoned.pop() {
             let found = self.versions_in(&covered, key).await?;
             if !found.is_empty() {
-                return Ok(found.into_iter().map(|old| Version::written(old.revision, old.time, old.value)).collect());
+                let version = |old: history::Version| Version {
+                    is_initial: old.time.is_none(),
+                    ..Version::written(old.revision, old.time, old.value)
+                };
+                return Ok(found.into_iter().map(version).collect());
             }
         }
         Ok(Vec::new())

@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, value_name = "MOMENT", value_parser = moment::parse, conflicts_with = "diff")]
     at: Option<Goal>,
 
-    /// Shows only so many of the newest versions. 0 means all.
+    /// Shows only so many versions. Changes of the status are left out first, then the oldest. 0 means all.
     #[arg(long, default_value_t = 50)]
     limit: usize,
 
@@ -70,33 +70,65 @@ async fn object_at(past: &Past, target: &Target, versions: Vec<Version>, at: Goa
     past.decode(&target.key, &value.with_context(|| format!("{} did not exist at that moment", target.shown))?).await
 }
 
+/// The indexes of at most `limit` versions, in ascending order. A busy status must not displace the changes by people.
+async fn choose(past: &Past, target: &Target, versions: &[Version], limit: usize) -> anyhow::Result<Vec<usize>> {
+    if limit == 0 || versions.len() <= limit {
+        return Ok((0..versions.len()).collect());
+    }
+    let mut chosen = Vec::new();
+    let mut statuses = Vec::new();
+    let mut after = decode(past, target, versions.last()).await?;
+    for index in (0..versions.len()).rev() {
+        let before = match decode(past, target, versions[..index].last()).await {
+            // The key that encrypted a much older version may be gone.
+            Err(_) if chosen.len() + statuses.len() >= limit => break,
+            before => before?,
+        };
+        match (&before, &after) {
+            (Some(before), Some(after)) if changes::is_status_only(before, after) => statuses.push(index),
+            _ => chosen.push(index),
+        }
+        if chosen.len() == limit {
+            break;
+        }
+        after = before;
+    }
+    chosen.extend(statuses);
+    chosen.truncate(limit);
+    chosen.sort_unstable();
+    Ok(chosen)
+}
+
+/// None without a version, and for a deletion.
+async fn decode(past: &Past, target: &Target, version: Option<&Version>) -> anyhow::Result<Option<Object>> {
+    match version.and_then(|version| version.value.as_ref()) {
+        Some(value) => Ok(Some(past.decode(&target.key, value).await?)),
+        None => Ok(None),
+    }
+}
+
 async fn list(options: &Options, past: &Past, target: &Target, versions: &[Version]) -> anyhow::Result<String> {
-    let first = if options.limit == 0 { 0 } else { versions.len().saturating_sub(options.limit) };
-    if first > 0 {
-        eprintln!("{first} older versions are left out; --limit 0 shows all.");
+    let chosen = choose(past, target, versions, options.limit).await?;
+    let left_out = versions.len() - chosen.len();
+    if left_out > 0 {
+        eprintln!("{left_out} versions are older or changed only the status, and are left out; --limit 0 shows all.");
     }
     let mut rows = vec![["REVISION", "TIME", "EVENT", "BY", "CHANGED"].map(str::to_owned)];
     let mut diffs = String::new();
-    let mut before = None;
-    for (index, version) in versions.iter().enumerate().skip(first.saturating_sub(1)) {
-        let after = match &version.value {
-            Some(value) => Some(past.decode(&target.key, value).await?),
-            None => None,
-        };
-        if index >= first {
-            let row = row(version, before.as_ref(), after.as_ref(), index == 0);
-            if options.diff {
-                let [revision, time, event, by, _] = &row;
-                writeln!(
-                    diffs,
-                    "revision {revision}, {time}: {event}{}",
-                    if by == "-" { String::new() } else { format!(" by {by}") }
-                )?;
-                diffs.extend(after.as_ref().map(|after| diff(before.as_ref(), after, options.show_secrets)));
-            }
-            rows.push(row);
+    for index in chosen {
+        let before = decode(past, target, versions[..index].last()).await?;
+        let after = decode(past, target, versions.get(index)).await?;
+        let row = row(&versions[index], before.as_ref(), after.as_ref(), index == 0);
+        if options.diff {
+            let [revision, time, event, by, _] = &row;
+            writeln!(
+                diffs,
+                "revision {revision}, {time}: {event}{}",
+                if by == "-" { String::new() } else { format!(" by {by}") }
+            )?;
+            diffs.extend(after.as_ref().map(|after| diff(before.as_ref(), after, options.show_secrets)));
         }
-        before = after;
+        rows.push(row);
     }
     if options.diff {
         return Ok(diffs);
@@ -112,18 +144,20 @@ async fn list(options: &Options, past: &Past, target: &Target, versions: &[Versi
 
 fn row(version: &Version, before: Option<&Object>, after: Option<&Object>, is_oldest: bool) -> [String; 5] {
     let before = before.filter(|before| after.is_none_or(|after| after.uid() == before.uid()));
+    // The write that made this version is older than the log. The managed fields need not be of that write.
+    let is_write_unknown = is_oldest && version.is_initial;
     let event = match (before, after) {
         (_, None) if version.is_restored => "removed by restore",
         (_, Some(_)) if version.is_restored => "restored",
         (_, None) => "deleted",
-        // The write that made this version is older than the log.
-        (None, Some(_)) if is_oldest && version.time.is_none() => "oldest known",
+        (None, Some(_)) if is_write_unknown => "oldest known",
         (None, Some(_)) => "created",
         (Some(before), Some(after)) if after.is_deleted() && !before.is_deleted() => "deleting",
         (Some(_), Some(_)) => "updated",
     };
-    let writer = after.filter(|_| !version.is_restored).and_then(|after| changes::writer(before, after));
-    let time = version.time.map(|time| time.to_string()).or(writer.map(|entry| entry.text("/time").to_owned()));
+    let writer =
+        after.filter(|_| !version.is_restored && !is_write_unknown).and_then(|after| changes::writer(before, after));
+    let time = version.time.map(|time| time.to_string()).or_else(|| Some(writer?["time"].as_str()?.to_owned()));
     let mut fields = before.zip(after).map(|(before, after)| changes::fields(before, after)).unwrap_or_default();
     if fields.len() > FIELDS_SHOWN {
         let more = fields.split_off(FIELDS_SHOWN).len();
@@ -144,6 +178,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_time_or_a_writer_that_is_not_recorded_is_not_made_up() {
+        let object = |entry: Object| json!({"metadata": {"managedFields": [entry]}});
+        let created = object(json!({"manager": "creator", "time": "noon"}));
+        let version = Version::written(7, None, None);
+        assert_eq!(row(&version, None, Some(&created), true), ["7", "noon", "created", "creator", ""]);
+        // kube-apiserver records no time for a write to the subresource `scale`.
+        let scaled = object(json!({"manager": "scaler"}));
+        assert_eq!(row(&version, Some(&created), Some(&scaled), false), ["7", "-", "updated", "scaler", ""]);
+        let initial = Version { is_initial: true, ..version };
+        assert_eq!(row(&initial, None, Some(&created), true), ["7", "-", "oldest known", "-", ""]);
+    }
 
     #[test]
     fn a_secrets_values_are_printed_only_on_request() {

@@ -23,6 +23,8 @@ pub struct Version {
     pub value: Option<Bytes>,
     /// Whether a restore made this version: it brought back an earlier value, or went back to before the key existed.
     pub is_restored: bool,
+    /// Whether a record begins with this version, so that nothing is known of the write itself.
+    pub is_initial: bool,
     /// The last revision that can be read and has this version.
     pub known_until: i64,
 }
@@ -41,7 +43,7 @@ pub struct Record {
 
 impl Version {
     pub fn written(revision: i64, time: Option<Time>, value: Option<Bytes>) -> Self {
-        Self { revision, time, value, is_restored: false, known_until: revision }
+        Self { revision, time, value, is_restored: false, is_initial: false, known_until: revision }
     }
 
     /// Whether other versions may have been written between `before` and this one, in revisions that no record has.
@@ -63,7 +65,7 @@ pub fn merge(mut records: Vec<Record>) -> Vec<Version> {
         if known != initial.as_ref().map(|(_, value)| value) {
             let version = match initial {
                 Some((written, value)) if reached.is_none_or(|(last, _)| written > last) => {
-                    Version::written(written, None, Some(value))
+                    Version { is_initial: true, ..Version::written(written, None, Some(value)) }
                 }
                 None if reached.is_some_and(|(_, former)| former == store) => Version::written(first, None, None),
                 initial => {
