@@ -14,7 +14,6 @@ use crate::{
     backup::{self, Backups, RunningBackups, Tap},
     bootstrap::DataDir,
     config::Config,
-    console,
     context::{Context, Fatal},
     grpc::Grpc,
     identity::Identity,
@@ -80,8 +79,6 @@ pub struct Member {
     pub ctx: Arc<Context>,
     pub hub: Arc<watch::Hub>,
     pub clock: Arc<lease::Clock>,
-    /// What the console tells of writes, where there is one.
-    pub writes: Option<Arc<console::Writes>>,
     /// Why this member cannot go on.
     pub failures: mpsc::Receiver<String>,
     /// To be stopped when nothing is applied any more.
@@ -96,10 +93,8 @@ impl Member {
         let (hub, clock) = (watch::Hub::new(), lease::Clock::new());
         let tokens = Arc::new(Tokens::new(&config.auth.tokens)?);
         let metrics = Metrics::new(dir.identity.member, config.tuning.metrics, &config.gates)?;
-        let writes = config.console.then(Arc::default);
         let tap = config.backup.is_some().then(Arc::<Tap>::default);
-        let observer = Observer::new(&hub, &clock, &tokens, &metrics);
-        let observer = observer.with_writes(writes.clone()).with_tap(tap.clone());
+        let observer = Observer::new(&hub, &clock, &tokens, &metrics).with_tap(tap.clone());
         let store = open_store(dir, observer, config.tuning, mode, machine.cache_bytes).await?;
         dir.prepare_log(&machine.disk, machine.segment_bytes, store.applied().index).await?;
         let backups = start_backups(config, mode, dir, &store, tap, &metrics)?;
@@ -131,7 +126,7 @@ impl Member {
             shutdown: CancellationToken::new(),
         });
         clock.attach(ctx.clone());
-        Ok(Member { ctx, hub, clock, writes, failures, backups })
+        Ok(Member { ctx, hub, clock, failures, backups })
     }
 
     /// What clients call.

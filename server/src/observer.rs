@@ -7,7 +7,7 @@ use std::{
 
 use storage::{Change, LogEntry, Work};
 
-use crate::{auth::Tokens, backup::Tap, console::Writes, lease::Clock, metrics::Metrics, watch::Hub};
+use crate::{auth::Tokens, backup::Tap, lease::Clock, metrics::Metrics, watch::Hub};
 
 /// Keeps none of those that hold the store, which holds this.
 pub struct Observer {
@@ -15,7 +15,6 @@ pub struct Observer {
     clock: Weak<Clock>,
     tokens: Weak<Tokens>,
     metrics: Weak<Metrics>,
-    writes: Option<Arc<Writes>>,
     /// Where backups are kept.
     tap: Option<Arc<Tap>>,
 }
@@ -27,14 +26,8 @@ impl Observer {
             clock: Arc::downgrade(clock),
             tokens: Arc::downgrade(tokens),
             metrics: Arc::downgrade(metrics),
-            writes: None,
             tap: None,
         }
-    }
-
-    /// Counts written keys there, too.
-    pub fn with_writes(self, writes: Option<Arc<Writes>>) -> Self {
-        Observer { writes, ..self }
     }
 
     /// Tells backups, too.
@@ -50,9 +43,6 @@ impl storage::Observer for Observer {
         }
         if let Some(metrics) = self.metrics.upgrade() {
             change.leases.iter().for_each(|lease| metrics.store.lease_changed(lease));
-        }
-        if let Some(writes) = &self.writes {
-            writes.count(change.events.iter().map(|event| &event.kv.key));
         }
         if let Some(clock) = self.clock.upgrade() {
             clock.applied(&change.leases);

@@ -184,7 +184,7 @@ async fn serve(config: Config, mode: Mode, ready: Ready<'_>, mut signals: Stop) 
     } else {
         None
     };
-    let console = member.writes.map(|writes| console::routes(ctx.clone(), writes));
+    let console = config.console.then(|| console::routes(ctx.clone()));
     let web = [gateway, console].into_iter().flatten().fold(Router::new(), Router::merge);
     let http = http::client_routes(ctx.clone(), access.clone(), web);
     let peer = node.peer_routes().prepare().into_axum_router().merge(http::peer_routes(ctx.clone()));

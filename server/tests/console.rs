@@ -128,10 +128,17 @@ fn sizes_and_writes_are_told_by_prefix() {
     };
     assert_eq!(child(0), (BASE64.encode("/app/a/").into(), 5.into(), 60.into()));
     assert_eq!(child(1), (BASE64.encode("/app/b").into(), 1.into(), 8.into()));
-    assert_eq!((&below["keys"], &below["is_cut"]), (&6.into(), &false.into()));
-    // A rate is of seconds that are over.
-    let all = until(|| good(member.client, "", &prefixes("")), |answer| answer["writes_per_second"] == 0.7);
-    assert_eq!(all["children"][0]["writes_per_second"], 0.6, "{all}");
+    assert_eq!(below["total"]["keys"], 6);
+    assert_eq!(below["is_cut"], false);
+    let range = format!("{}&end={}", prefixes("/app/a/1"), BASE64.encode("/app/a/4"));
+    assert_eq!(good(member.client, "", &range)["total"]["keys"], 3);
+    // Only the writes after the member's first mark are counted.
+    until(|| good(member.client, "", &prefixes("")), |answer| answer["seconds"] != 0.0);
+    for key in ["/new/a", "/new/a", "/new/b/c"] {
+        put(member.client, "", key, "");
+    }
+    let new = until(|| good(member.client, "", &prefixes("/new/")), |answer| answer["total"]["writes"] == 3);
+    assert_eq!(new["children"][1], json!({"name": BASE64.encode("/new/a"), "keys": 1, "bytes": 6, "writes": 2}));
 }
 
 #[test]
@@ -220,7 +227,10 @@ fn with_auth_on_nobody_is_told_what_the_api_would_not_tell() {
     for what in ["overview".into(), "series".into(), prefixes("/a/"), prefixes("/a/m"), history("/a/mine")] {
         good(port, &reader, &what);
     }
-    for what in [prefixes(""), prefixes("/"), prefixes("/a"), prefixes("/b/"), history("/b/theirs"), history("/a")] {
+    let beyond = format!("{}&end={}", prefixes("/a/"), BASE64.encode("/c"));
+    for what in
+        [prefixes(""), prefixes("/"), prefixes("/a"), prefixes("/b/"), beyond, history("/b/theirs"), history("/a")]
+    {
         let (code, answer) = data(port, &reader, &what);
         assert_eq!((code, &answer["message"]), (403, &json!("etcdserver: permission denied")), "{what}");
     }

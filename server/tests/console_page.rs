@@ -1,16 +1,23 @@
 //! The console's page in a real browser. With `PINTLE_REWRITE=1` the screenshots in `docs/pintle/console` are taken anew, to be
 //! looked at before they are committed.
 
+mod access;
+mod outages;
+mod place;
+mod sizes;
+mod versions;
+
 use std::path::Path;
 
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, DeleteRangeRequest, PutRequest, auth_client::AuthClient, kv_client::KvClient,
+    AuthUserGrantRoleRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, auth_client::AuthClient,
+    kv_client::KvClient, request_op::Request,
 };
 use tonic::transport::Channel;
 
 use crate::{
-    browser::Page,
+    browser::{Key, Page, Scheme},
     member::{Member, Places},
 };
 
@@ -26,6 +33,15 @@ async fn kv(member: &Member) -> KvClient<Channel> {
 async fn put(kv: &mut KvClient<Channel>, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
     let put = PutRequest { key: key.into().into(), value: value.into().into(), ..Default::default() };
     kv.put(put).await.unwrap();
+}
+
+/// Puts many keys, as few transactions.
+async fn put_all(kv: &mut KvClient<Channel>, keys: impl IntoIterator<Item = String>) {
+    let put = |key: String| PutRequest { key: key.into(), value: "1".into(), ..Default::default() };
+    let puts: Vec<_> = keys.into_iter().map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).collect();
+    for part in puts.chunks(128) {
+        kv.txn(TxnRequest { success: part.to_vec(), ..Default::default() }).await.unwrap();
+    }
 }
 
 fn console(member: &Member) -> String {
@@ -174,7 +190,7 @@ async fn json_text_and_bytes_are_shown_as_what_they_are() {
     page.wait_for_text("bytes\\xff").await;
     let expected = [
         ("json", "{\n  \"b\": 12345678901234567890,\n  \"a\": [],\n  \"c\": {\n    \"d\": \"{\\\"x\\\"\"\n  }\n}"),
-        ("text", "one\ntwo    three"),
+        ("text", "one\ntwo\tthree"),
         ("bytes\\xff", "000000  00 01 61 62                                      ..ab"),
         ("k8s", "000000  6b 38 73 00 ff ff ff                             k8s...."),
     ];
@@ -231,8 +247,7 @@ async fn changes_are_shown_as_they_happen() {
     let events =
         page.evaluate("[...document.querySelectorAll('.events li')].map((event) => event.innerText).join('|')").await;
     assert_eq!(events, "Delete /w/a revision 4|Put /w/a revision 3\nfirst");
-    page.evaluate("[...document.querySelectorAll('button')].find((button) => button.textContent === 'Stop').click()")
-        .await;
+    page.click("Stop").await;
     page.wait_for_text("Stopped.").await;
     assert_clean(&page, &member);
 }
@@ -247,28 +262,28 @@ async fn the_keyboard_reaches_everything() {
     page.wait_for_text("Members").await;
     let focused = "document.activeElement.textContent";
     for name in ["Skip to content", "Pintle", "Cluster", "Keys"] {
-        page.press("Tab").await;
+        page.press(Key::Tab).await;
         assert_eq!(page.evaluate(focused).await, name);
     }
     let outline = "getComputedStyle(document.activeElement).outlineStyle";
     assert_eq!(page.evaluate(outline).await, "solid", "what has the focus can be seen");
-    page.press("Enter").await;
+    page.press(Key::Enter).await;
     page.wait_for_text("1 key").await;
     assert_eq!(page.evaluate(focused).await, "Keys", "a new view begins with its heading");
     assert_eq!(page.evaluate("document.querySelector('nav [aria-current]').textContent").await, "Keys");
-    page.press("Tab").await;
+    page.press(Key::Tab).await;
     page.evaluate("document.activeElement.select()").await;
     page.write("/a/").await;
-    page.press("Enter").await;
+    page.press(Key::Enter).await;
     page.wait_for("location.hash === '#/keys/L2Ev' && document.querySelector('td a')").await;
     for _ in 0..3 {
-        page.press("Tab").await;
+        page.press(Key::Tab).await;
     }
     assert_eq!(page.evaluate(focused).await, "/a/b");
-    page.press("Enter").await;
+    page.press(Key::Enter).await;
     page.wait_for("document.querySelector('.versions button')").await;
     page.evaluate("document.querySelector('.versions button').focus()").await;
-    page.press("Space").await;
+    page.press(Key::Space).await;
     assert_eq!(page.evaluate("document.activeElement.getAttribute('aria-pressed')").await, "true");
     assert_clean(&page, &member);
 }
@@ -301,11 +316,10 @@ async fn narrow_and_dark_screens_are_served() {
     let member = Member::start(dir.path(), &["--console"]);
     let mut client = kv(&member).await;
     put(&mut client, format!("/long/{}", "k".repeat(300)), "v".repeat(3000)).await;
-    let mut page = Page::open(&console(&member)).await;
     let ground = "getComputedStyle(document.documentElement).backgroundColor";
     let mut grounds = Vec::new();
-    for scheme in ["light", "dark"] {
-        page.color_scheme(scheme).await;
+    for scheme in [Scheme::Light, Scheme::Dark] {
+        let mut page = Page::open_with(&console(&member), scheme).await;
         grounds.push(page.evaluate(ground).await);
         for width in [320, 420, 800, 1240] {
             page.size(width, 800).await;
@@ -313,20 +327,34 @@ async fn narrow_and_dark_screens_are_served() {
                 page.evaluate(&format!("location.hash = '#/{view}'")).await;
                 let heading = format!("document.querySelector('h1')?.textContent.toLowerCase() === '{view}'");
                 page.wait_for(&format!("{heading} && document.querySelector('main table, .events, .facts')")).await;
-                let over = "document.documentElement.scrollWidth - innerWidth";
+                let over = "document.documentElement.scrollWidth - document.documentElement.clientWidth";
                 assert_eq!(page.evaluate(over).await, 0, "{view} at {width} scrolls sideways");
                 let hard = page.evaluate(HARD_TO_READ).await;
-                assert_eq!(hard, serde_json::json!([]), "{view}, {scheme}");
+                assert_eq!(hard, serde_json::json!([]), "{view}, {scheme:?}");
             }
         }
+        if scheme == Scheme::Light {
+            page.size(390, 800).await;
+            page.evaluate("location.hash = '#/cluster'").await;
+            page.wait_for("document.querySelectorAll('.plot path[d^=M]').length >= 2").await;
+            screenshot(&mut page, "narrow.png").await;
+        }
+        assert_clean(&page, &member);
     }
     assert_ne!(grounds[0], grounds[1], "dark is dark");
-    page.color_scheme("light").await;
-    page.size(390, 800).await;
-    page.evaluate("location.hash = '#/cluster'").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plots_labels_are_within_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path(), &["--console"]);
+    let mut page = Page::open(&console(&member)).await;
     page.wait_for("document.querySelectorAll('.plot path[d^=M]').length >= 2").await;
-    screenshot(&mut page, "narrow.png").await;
-    assert_clean(&page, &member);
+    let clipped = "[...document.querySelectorAll('.plot text')].filter((label) => {
+      const { x, y, height } = label.getBBox();
+      return x < 0 || y < 0 || y + height > label.ownerSVGElement.viewBox.baseVal.height;
+    }).map((label) => label.textContent)";
+    assert_eq!(page.evaluate(clipped).await, serde_json::json!([]));
 }
 
 async fn turn_auth_on(member: &Member) {
@@ -347,10 +375,10 @@ async fn log_in(page: &mut Page, user: &str, password: &str) {
     page.wait_for("document.querySelector('input[name=user]')").await;
     page.evaluate("document.querySelector('input[name=user]').select()").await;
     page.write(user).await;
-    page.press("Tab").await;
+    page.press(Key::Tab).await;
     page.evaluate("document.activeElement.select()").await;
     page.write(password).await;
-    page.press("Enter").await;
+    page.press(Key::Enter).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -364,7 +392,7 @@ async fn who_logs_in_sees_what_their_roles_may_read() {
     let mut page = Page::open(&console(&member)).await;
     log_in(&mut page, "reader", "wrong").await;
     page.wait_for_text("authentication failed").await;
-    assert!(!page.evaluate("document.body.innerText").await.as_str().unwrap().contains("Members"));
+    assert!(!page.text().await.contains("Members"));
     log_in(&mut page, "reader", "secret").await;
     page.wait_for_text("Members").await;
     for view in ["keys", "sizes"] {

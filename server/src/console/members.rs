@@ -8,7 +8,7 @@ use proto::{MemberId, etcdserverpb::AlarmMember};
 use raft::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::{ETCD_VERSION, context::Context, json_response::Json, maintenance};
+use crate::{ETCD_VERSION, context::Context, json_response::Json};
 
 const PATH: &str = "/pintle/state";
 /// A member that takes longer is shown as one that does not answer.
@@ -38,6 +38,8 @@ pub struct Overview {
     /// The one that answers.
     member: String,
     etcd: &'static str,
+    /// It changes with every change of users and roles. The page then opens its watch again, to have it authorized anew.
+    auth_revision: u64,
     members: Vec<Seen>,
     alarms: Vec<Alarm>,
 }
@@ -74,6 +76,7 @@ pub async fn overview(ctx: &Arc<Context>) -> Overview {
         cluster: ctx.cluster.to_string(),
         member: ctx.member.to_string(),
         etcd: ETCD_VERSION,
+        auth_revision: ctx.auth.state().revision(),
         members,
         alarms: ctx.shown_alarms().into_iter().map(alarm).collect(),
     }
@@ -127,6 +130,15 @@ fn own(ctx: &Context) -> Result<MemberState, storage::StorageError> {
         size_bytes: size.on_disk,
         size_in_use_bytes: size.in_use,
         quota_bytes: ctx.limits.quota_backend_bytes,
-        problems: maintenance::problems(&status, &ctx.shown_alarms()),
+        problems: problems(ctx, &status),
     })
+}
+
+/// What is wrong with this member, for people. An alarm counts only for the member that raised it.
+fn problems(ctx: &Context, status: &raft::Status) -> Vec<String> {
+    let leader = status.leader.is_none().then(|| "no leader".to_owned());
+    let disk = ctx.node.is_disk_hung().then(|| "its disk does not answer".to_owned());
+    let alarms = ctx.shown_alarms().into_iter().filter(|alarm| MemberId(alarm.member_id) == ctx.member);
+    let alarms = alarms.map(|alarm| format!("alarm {}", alarm.alarm().as_str_name()));
+    leader.into_iter().chain(disk).chain(alarms).collect()
 }

@@ -4,7 +4,7 @@
 //! GET /console/               the page: HTML, CSS and JavaScript of page/, compiled in
 //! GET /console/api/overview   members and their states, alarms                   members.rs
 //! GET /console/api/series     a second-by-second record of this member            series.rs
-//! GET /console/api/prefixes   keys, bytes and writes below a prefix               prefixes.rs, writes.rs
+//! GET /console/api/prefixes   keys, bytes and writes by prefix                    prefixes.rs, rates.rs
 //! GET /console/api/history    the versions of a key                               storage's history.rs
 //! POST /v3/…                  keys, watches, log-in: the gateway's
 //! ```
@@ -17,8 +17,8 @@
 mod members;
 mod page;
 mod prefixes;
+mod rates;
 mod series;
-mod writes;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -37,8 +37,8 @@ use storage::{AuthState, Right, host};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use self::series::Series;
-pub use self::{members::peer_routes, writes::Writes};
+pub use self::members::peer_routes;
+use self::{prefixes::Scope, rates::Marks, series::Series};
 use crate::{auth::Caller, context::Context, gateway, json_response::Json};
 
 /// All routes of the console begin so.
@@ -49,7 +49,7 @@ const HISTORY_PAGE: usize = 50;
 struct Console {
     ctx: Arc<Context>,
     series: Series,
-    writes: Arc<Writes>,
+    marks: Marks,
     /// Sizes are found by reading: one reader at a time.
     scans: Semaphore,
 }
@@ -57,9 +57,11 @@ struct Console {
 type Parameters = Query<HashMap<String, String>>;
 
 /// The page and its data. The record begins now, and goes on until the process stops.
-pub fn routes(ctx: Arc<Context>, writes: Arc<Writes>) -> Router {
-    let console = Arc::new(Console { ctx, series: Series::default(), writes, scans: Semaphore::new(1) });
+pub fn routes(ctx: Arc<Context>) -> Router {
+    let console =
+        Arc::new(Console { ctx, series: Series::default(), marks: Marks::default(), scans: Semaphore::new(1) });
     host::spawn(series::record(console.clone()));
+    host::spawn(console.ctx.shutdown.clone().run_until_cancelled_owned(rates::record(console.clone())));
     let api = Router::new()
         .route("/console/api/overview", get(overview))
         .route("/console/api/series", get(series_since))
@@ -95,11 +97,10 @@ async fn prefixes_below(
     Query(parameters): Parameters,
 ) -> Response {
     answer(async {
-        let prefix = key(&parameters, "prefix")?;
-        let (start, end) = prefixes::range(&prefix);
+        let scope = Scope::new(key(&parameters, "prefix")?, key(&parameters, "end")?);
         let _turn = console.scans.acquire().await.map_err(|_| EtcdError::Stopped)?;
-        let read = prefixes::sizes(&console.ctx, &console.writes, prefix);
-        let check = may_read(&start, &end);
+        let read = prefixes::sizes(console.clone(), scope.clone());
+        let check = may_read(&scope.start, &scope.end);
         console.ctx.read_by(&caller(&console.ctx, &headers), check, read).await
     })
     .await

@@ -1,7 +1,12 @@
-//! Chromium, driven by its DevTools protocol: a page of its own, what it asks for, and what it complains of.
-//! Source: chromedevtools.github.io/devtools-protocol (domains Target, Page, Runtime, Network, Log, Input, Emulation).
+//! A browser with one page: what the page shows, what it asks for, and what it complains of.
+//!
+//! The browser is Chromium, unless `PINTLE_TEST_FIREFOX` names Firefox's program.
+
+mod chromium;
+mod firefox;
 
 use std::{
+    env,
     io::{BufRead as _, BufReader},
     path::Path,
     process::{Child, Command, Stdio},
@@ -24,10 +29,32 @@ const SHOWN_WITHIN_MS: u64 = 30_000;
 /// Screenshots are long messages.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Browser {
+    Chromium,
+    Firefox,
+}
+
+/// The colors that the user prefers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Light,
+    Dark,
+}
+
+#[derive(Clone, Copy)]
+pub enum Key {
+    Tab,
+    Enter,
+    Space,
+}
+
 /// A browser with one page. It ends with this.
 pub struct Page {
+    browser: Browser,
     socket: WebSocketStream<TcpStream>,
-    session: String,
+    /// Chromium's session, or Firefox's browsing context.
+    tab: Value,
     last_id: u64,
     /// URLs that the page asked for.
     pub asked: Vec<String>,
@@ -46,21 +73,15 @@ impl Drop for Page {
     }
 }
 
-fn start(profile: &Path) -> (Child, String) {
-    let program = std::env::var("PINTLE_TEST_CHROMIUM").unwrap_or_else(|_| "chromium".into());
-    let mut process = Command::new(&program)
-        // The tests may run as root, for whom Chromium has no sandbox; the page is Pintle's own.
-        .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run"])
-        .args(["--disable-background-networking", "--disable-component-update", "--force-color-profile=srgb"])
-        .args(["--hide-scrollbars", "--remote-debugging-port=0", "--lang=en", "about:blank"])
-        .arg(format!("--user-data-dir={}", profile.display()))
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap_or_else(|error| panic!("{program}: {error}: script/setup --test installs it"));
+/// Returns the process and the URL of its protocol.
+fn start(mut command: Command, announcement: &str) -> (Child, String) {
+    let spawned = command.stderr(Stdio::piped()).spawn();
+    let mut process =
+        spawned.unwrap_or_else(|error| panic!("{command:?}: {error}: script/setup --test installs Chromium"));
     let stderr = process.stderr.take().expect("it is piped");
     let mut lines = BufReader::new(stderr).lines().map_while(Result::ok);
-    let url = lines.find_map(|line| line.strip_prefix("DevTools listening on ").map(str::to_string));
-    let url = url.expect("Chromium says where its tools are");
+    let url = lines.find_map(|line| line.strip_prefix(announcement).map(str::to_string));
+    let url = url.expect("the browser says where it listens");
     // It goes on to complain of what a headless machine lacks; somebody has to take that.
     std::thread::spawn(move || lines.for_each(drop));
     (process, url)
@@ -68,17 +89,28 @@ fn start(profile: &Path) -> (Child, String) {
 
 impl Page {
     pub async fn open(url: &str) -> Page {
+        Page::open_with(url, Scheme::Light).await
+    }
+
+    pub async fn open_with(url: &str, scheme: Scheme) -> Page {
         let profile = TempDir::new().unwrap();
-        let (process, tools) = start(profile.path());
-        let address = tools.strip_prefix("ws://").unwrap().split('/').next().unwrap();
+        let (browser, process, endpoint) = if let Some(program) = env::var_os("PINTLE_TEST_FIREFOX") {
+            let (process, server) = start(firefox::command(&program, profile.path(), scheme), firefox::ANNOUNCEMENT);
+            (Browser::Firefox, process, format!("{server}/session"))
+        } else {
+            let (process, endpoint) = start(chromium::command(profile.path()), chromium::ANNOUNCEMENT);
+            (Browser::Chromium, process, endpoint)
+        };
+        let address = endpoint.strip_prefix("ws://").unwrap().split('/').next().unwrap();
         let stream = TcpStream::connect(address).await.unwrap();
         let config = WebSocketConfig::default()
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
-        let (socket, _) = client_async_with_config(tools.as_str(), stream, Some(config)).await.unwrap();
+        let (socket, _) = client_async_with_config(endpoint.as_str(), stream, Some(config)).await.unwrap();
         let mut page = Page {
+            browser,
             socket,
-            session: String::new(),
+            tab: Value::Null,
             last_id: 0,
             asked: Vec::new(),
             complaints: Vec::new(),
@@ -86,12 +118,9 @@ impl Page {
             process,
             _profile: profile,
         };
-        let target = page.command("Target.createTarget", json!({ "url": "about:blank" })).await;
-        let attach = json!({ "targetId": target["targetId"], "flatten": true });
-        let attached = page.command("Target.attachToTarget", attach).await;
-        page.session = attached["sessionId"].as_str().unwrap().into();
-        for domain in ["Page", "Runtime", "Network", "Log"] {
-            page.command(&format!("{domain}.enable"), json!({})).await;
+        match browser {
+            Browser::Chromium => chromium::open_tab(&mut page, scheme).await,
+            Browser::Firefox => firefox::open_tab(&mut page).await,
         }
         page.size(1240, 900).await;
         page.go(url).await;
@@ -100,31 +129,39 @@ impl Page {
 
     /// Loads a URL, whole.
     pub async fn go(&mut self, url: &str) {
-        self.is_loaded = false;
-        self.command("Page.navigate", json!({ "url": url })).await;
-        while !self.is_loaded {
-            self.hear().await;
+        self.load(Some(url)).await;
+    }
+
+    pub async fn reload(&mut self) {
+        self.load(None).await;
+    }
+
+    async fn load(&mut self, url: Option<&str>) {
+        match self.browser {
+            Browser::Chromium => chromium::load(self, url).await,
+            Browser::Firefox => firefox::load(self, url).await,
         }
     }
 
-    pub async fn size(&mut self, width: u32, height: u32) {
-        let metrics = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 700 });
-        self.command("Emulation.setDeviceMetricsOverride", metrics).await;
+    /// Goes back within the page, and returns when the page has been told.
+    pub async fn back(&mut self) {
+        self.evaluate("new Promise((done) => { addEventListener('hashchange', () => done()); history.back(); })").await;
     }
 
-    pub async fn color_scheme(&mut self, scheme: &str) {
-        let feature = json!({ "name": "prefers-color-scheme", "value": scheme });
-        self.command("Emulation.setEmulatedMedia", json!({ "features": [feature] })).await;
+    pub async fn size(&mut self, width: u32, height: u32) {
+        match self.browser {
+            Browser::Chromium => chromium::size(self, width, height).await,
+            Browser::Firefox => firefox::size(self, width, height).await,
+        }
     }
 
     /// What an expression is, or a promise becomes.
     pub async fn evaluate(&mut self, expression: &str) -> Value {
-        let parameters = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
-        let answer = self.command("Runtime.evaluate", parameters).await;
-        if let Some(exception) = answer.get("exceptionDetails") {
-            panic!("{expression}: {}", exception["exception"]["description"]);
-        }
-        answer["result"]["value"].clone()
+        let result = match self.browser {
+            Browser::Chromium => chromium::evaluate(self, expression).await,
+            Browser::Firefox => firefox::evaluate(self, expression).await,
+        };
+        result.unwrap_or_else(|exception| panic!("{expression}: {exception}"))
     }
 
     /// Returns when the expression is true; it is looked at whenever the page changes.
@@ -152,40 +189,49 @@ impl Page {
         self.wait_for(&format!("document.body.innerText.includes({})", json!(text))).await;
     }
 
-    /// Presses a key: `Tab`, `Enter`, `Space`.
-    pub async fn press(&mut self, key: &str) {
-        let (key, code, number, text) = match key {
-            "Tab" => ("Tab", "Tab", 9, ""),
-            "Enter" => ("Enter", "Enter", 13, "\r"),
-            "Space" => (" ", "Space", 32, " "),
-            other => panic!("{other}: no such key here"),
-        };
-        for kind in ["keyDown", "keyUp"] {
-            let mut event = json!({ "type": kind, "key": key, "code": code, "windowsVirtualKeyCode": number });
-            if kind == "keyDown" {
-                event["text"] = text.into();
-            }
-            self.command("Input.dispatchKeyEvent", event).await;
+    /// The text that is seen.
+    pub async fn text(&mut self) -> String {
+        self.evaluate("document.body.innerText").await.as_str().unwrap().to_owned()
+    }
+
+    /// Waits for a link or a button with this text, and clicks it.
+    pub async fn click(&mut self, text: &str) {
+        let all = "[...document.querySelectorAll('a, button')]";
+        let target = format!("{all}.find((it) => it.innerText === {})", json!(text));
+        // The page could change between a wait and a click.
+        self.wait_for(&format!("{target} && ({target}.click(), true)")).await;
+    }
+
+    pub async fn press(&mut self, key: Key) {
+        match self.browser {
+            Browser::Chromium => chromium::press(self, key).await,
+            Browser::Firefox => firefox::press(self, key).await,
         }
     }
 
     /// Types into what has the focus.
     pub async fn write(&mut self, text: &str) {
-        self.command("Input.insertText", json!({ "text": text })).await;
+        match self.browser {
+            Browser::Chromium => chromium::write(self, text).await,
+            Browser::Firefox => firefox::write(self, text).await,
+        }
     }
 
     /// The page as a PNG, of the window's width and so high.
     pub async fn screenshot(&mut self, file: &Path) {
-        let answer = self.command("Page.captureScreenshot", json!({ "format": "png" })).await;
-        std::fs::write(file, BASE64.decode(answer["data"].as_str().unwrap()).unwrap()).unwrap();
+        let image = match self.browser {
+            Browser::Chromium => chromium::screenshot(self).await,
+            Browser::Firefox => firefox::screenshot(self).await,
+        };
+        std::fs::write(file, BASE64.decode(image.as_str().unwrap()).unwrap()).unwrap();
     }
 
     async fn command(&mut self, method: &str, parameters: Value) -> Value {
         self.last_id += 1;
         let id = self.last_id;
         let mut message = json!({ "id": id, "method": method, "params": parameters });
-        if !self.session.is_empty() {
-            message["sessionId"] = self.session.clone().into();
+        if self.browser == Browser::Chromium && !self.tab.is_null() {
+            message["sessionId"] = self.tab.clone();
         }
         self.socket.send(Message::text(message.to_string())).await.unwrap();
         loop {
@@ -199,25 +245,14 @@ impl Page {
 
     /// The next message; what it says of the page is kept.
     async fn hear(&mut self) -> Value {
-        let heard = tokio::time::timeout(PATIENCE, self.socket.next()).await.expect("Chromium has something to say");
-        let message = heard.expect("Chromium runs").unwrap();
+        let heard = tokio::time::timeout(PATIENCE, self.socket.next()).await.expect("the browser has something to say");
+        let message = heard.expect("the browser runs").unwrap();
         let message: Value = serde_json::from_str(message.to_text().unwrap()).unwrap();
-        let parameters = &message["params"];
-        match message["method"].as_str().unwrap_or_default() {
-            "Page.loadEventFired" => self.is_loaded = true,
-            "Network.requestWillBeSent" => self.asked.push(parameters["request"]["url"].as_str().unwrap().into()),
-            "Runtime.exceptionThrown" => self.complaints.push(parameters["exceptionDetails"].to_string()),
-            "Runtime.consoleAPICalled"
-                if ["error", "warning", "assert"].contains(&parameters["type"].as_str().unwrap()) =>
-            {
-                self.complaints.push(parameters["args"].to_string());
-            }
-            "Log.entryAdded" if parameters["entry"]["level"] != "verbose" => {
-                self.complaints.push(parameters["entry"].to_string());
-            }
-            "Page.javascriptDialogOpening" => self.complaints.push(format!("a dialog: {}", parameters["message"])),
-            _ => {}
-        }
+        let record = match self.browser {
+            Browser::Chromium => chromium::record,
+            Browser::Firefox => firefox::record,
+        };
+        record(self, message["method"].as_str().unwrap_or_default(), &message["params"]);
         message
     }
 }

@@ -117,6 +117,7 @@ fn main() -> ExitCode {
             notifications::each_problem_is_told_once_through_a_refusal_and_a_new_leader,
             ingress::an_ingress_is_served_through_updates_and_restarts,
             console::the_console_shows_a_cluster_within_the_users_permissions,
+            console::the_console_stays_current_and_keeps_its_place,
             config::disable::built_ins_are_turned_off_and_on,
             volumes::a_claim_that_fills_the_disk_stops_only_its_own_pods,
             volumes::the_trash_is_emptied_before_a_pod_is_evicted,

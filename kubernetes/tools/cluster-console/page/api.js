@@ -1,6 +1,6 @@
-// Requests to `rudder console`, and polling.
+// Requests to `rudder console`.
 
-import { notice, repeat, replace } from "./dom.js";
+import { untilOutage } from "./live.js";
 
 /**
  * @typedef {{kind: string, namespace: string, name: string}} Reference
@@ -12,6 +12,9 @@ import { notice, repeat, replace } from "./dom.js";
  * @typedef {{session: Session, namespace: string, parameters: URLSearchParams, signal: AbortSignal}} View
  *   What a view is given. The signal aborts when the view is left.
  */
+
+/** What an error response means, by its status. The server's own message becomes the detail. */
+const MEANINGS = { 403: "You may not read this.", 404: "This does not exist.", 504: "The API server does not answer." };
 
 // Each tab keeps its own copy, because a later console on the same port replaces the stored token.
 let token = localStorage.getItem("token");
@@ -35,52 +38,19 @@ export function forgetToken() {
 /**
  * An error has the response's `status`. A refused token also fires the event `signedout`.
  * @param {string} path
- * @param {Record<string, string | number | boolean>} [parameters]
- * @param {AbortSignal} [signal]
- */
-export async function get(path, parameters = {}, signal = undefined) {
-  const headers = { authorization: `Bearer ${token ?? ""}` };
-  const response = await fetch(`api/${path}?${new URLSearchParams(parameters)}`, { headers, signal }).catch(() => {
-    throw new Error("rudder console does not answer. If it has ended, run it again and open the new link.");
-  });
-  if (response.ok) return response.json();
-  if (response.status === 401) dispatchEvent(new Event("signedout"));
-  const isJson = response.headers.get("content-type") === "application/json";
-  throw Object.assign(new Error(isJson ? (await response.json()).message : await response.text()), { status: response.status });
-}
-
-/**
- * Replaces a node's content if it differs, so that a poll keeps the selection and the focus.
- * @param {Element} node
- * @param {...(Node | false | null | undefined | Node[])} content
- */
-export function update(node, ...content) {
-  const fresh = content.flat().filter(Boolean);
-  const isSame = fresh.length === node.childNodes.length && fresh.every((child, i) => child.isEqualNode(node.childNodes[i]));
-  if (!isSame) replace(node, ...fresh);
-}
-
-/**
- * Runs `work` now, and after each pause while the tab is visible. Its error replaces the content of `node`.
+ * @param {Record<string, string | number | boolean>} parameters
  * @param {AbortSignal} signal
- * @param {Element} node
- * @param {number} pause
- * @param {() => Promise<void>} work
  */
-export function poll(signal, node, pause, work) {
-  if (signal.aborted) return;
-  let isFirst = true;
-  const turn = async () => {
-    if (document.hidden && !isFirst) return;
-    isFirst = false;
-    try {
-      await work();
-    } catch (error) {
-      if (!signal.aborted) update(node, failure(error));
-    }
+export async function get(path, parameters, signal) {
+  const options = { headers: { authorization: `Bearer ${token ?? ""}` }, signal: untilOutage(signal) };
+  const silence = () => {
+    throw new Error("rudder console does not answer. If it has ended, run it again and open the new link.");
   };
-  signal.addEventListener("abort", repeat(turn, pause));
+  const response = await fetch(`api/${path}?${new URLSearchParams(parameters)}`, options).catch(silence);
+  const text = await response.text().catch(silence);
+  if (response.ok) return JSON.parse(text);
+  const { status } = response;
+  if (status === 401) dispatchEvent(new Event("signedout"));
+  const detail = response.headers.get("content-type") === "application/json" ? JSON.parse(text).message : text;
+  throw Object.assign(new Error(MEANINGS[status] ?? "This cannot be shown."), { status, detail, isExpected: status === 403 || status === 404 });
 }
-
-/** @param {Error & {status?: number}} error */
-export const failure = (error) => notice(error.status === 403 || error.status === 404 ? "warn" : "bad", error.message);

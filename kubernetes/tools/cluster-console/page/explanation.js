@@ -1,8 +1,9 @@
 // The explanations of `rudder why`: one line beside an unhealthy row, and in full on an object's page.
 
-import { get, poll } from "./api.js";
+import { get } from "./api.js";
 import { el } from "./dom.js";
 import { isUnhealthy, kindAndName, visible } from "./format.js";
+import { poll } from "./live.js";
 
 /**
  * @typedef {import("./api.js").Row} Row
@@ -39,8 +40,10 @@ export function causes(container, signal, redraw) {
   /** @type {Map<string, {expires: number, status: string, cause: string}>} */
   const known = new Map();
   const expiry = ({ dataset }) => (known.get(dataset.object)?.status === dataset.status ? known.get(dataset.object).expires : 0);
+  addEventListener("recovered", () => known.clear(), { signal });
   const isOnScreen = (node) => node.getBoundingClientRect().top < innerHeight && node.getBoundingClientRect().bottom > 0;
-  poll(signal, container, 100, async () => {
+  // The errors are shown in the rows, so the poll has no node on the page.
+  poll(signal, el("div"), 100, async () => {
     const due = [...container.querySelectorAll(".cause[data-object]")].filter((node) => expiry(node) < Date.now() && isOnScreen(node));
     const next = due.sort((a, b) => expiry(a) - expiry(b))[0];
     if (!next) return;
@@ -48,7 +51,7 @@ export function causes(container, signal, redraw) {
     const began = Date.now();
     const { cause } = await get("explanation", JSON.parse(object), signal).then(
       (explanation) => ({ cause: firstCause(explanation) }),
-      (error) => ({ cause: `No explanation: ${error.message}` }));
+      (error) => ({ cause: `No explanation: ${error.detail ?? error.message}` }));
     known.set(object, { expires: Date.now() + Math.max(REFRESH_MS, REFRESH_FACTOR * (Date.now() - began)), status, cause });
     if (!signal.aborted) redraw();
   });

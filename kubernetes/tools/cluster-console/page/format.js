@@ -14,6 +14,12 @@ const INVISIBLE = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b\u200e\u200f\u2
 export const visible = (text) => text.replace(COLORS, "").replaceAll("\r\n", "\n")
   .replace(INVISIBLE, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
+/**
+ * Text with a node for each line, so that `update` keeps a selection while other lines change.
+ * @param {string} text
+ */
+export const lines = (text) => visible(text).split(/(?<=\n)/).map((line) => el("span", { "data-key": line }, line));
+
 /** @param {string} kind `Kind` or `Kind.group` */
 export const shortKind = (kind) => kind.split(".")[0];
 

@@ -1,33 +1,79 @@
 // An object's versions, each as a diff against the one before.
 
-import { failure, get, update } from "./api.js";
-import { diff, shortened } from "./diff.js";
+import { get } from "./api.js";
+import { many } from "./bytes.js";
+import { changedLines } from "./diff.js";
 import { el, notice } from "./dom.js";
 import { checkbox, visible } from "./format.js";
+import { failure } from "./live.js";
+import { remember } from "./place.js";
+import { update } from "./update.js";
 
-/** @typedef {{revision: number, time: ?string, manager: ?string, changed: ?string[], before: ?string, yaml: string}} Version */
+/**
+ * @typedef {{revision: number, time: ?string, manager: ?string, changed: ?string[], isStatusOnly: boolean, before: ?string,
+ *   yaml: string}} Version
+ * @typedef {{versions: Version[], omitted: number, end: string, isDeleted: boolean, archiveError: ?string}} History
+ * @typedef {{id: string, what: string, origin: string, title: string, content: () => Element}} Item A line of the list.
+ */
 
-const CLASSES = { "+": "added", "-": "removed", "…": "gap" };
 const FIELDS_SHOWN = 2;
+/** An open history grows to so many changes of the status, and as many others. */
+const VERSIONS_MAX = 200;
 
-/** @param {Version} version */
-const isStatusOnly = ({ changed }) => changed?.every((field) => field.split(".")[0] === "status") ?? false;
-
-/** @param {Version} version */
-const origin = ({ revision, time, manager }) => [time ? new Date(time).toLocaleString() : `version ${revision}`, manager && ` by ${visible(manager)}`];
-
-/** @param {Version} version */
-function changes({ before, yaml }) {
+/**
+ * @param {Version} version
+ * @param {boolean} isComplete whether the history goes back to the object's creation
+ * @returns {Item}
+ */
+function item({ revision, time, manager, changed, before, yaml }, isComplete) {
+  const when = time ? new Date(time).toLocaleString() : `version ${revision}`;
+  const origin = manager ? `${when} by ${visible(manager)}` : `${when}, writer not recorded`;
+  const shared = { id: String(revision), title: `Resource version ${revision}`, origin };
+  if (changed === null) {
+    const content = () => el("pre", {}, visible(yaml));
+    if (isComplete) return { ...shared, what: "created", content };
+    // Without the version before, the managed fields cannot tell whether they are of this write or of an earlier one.
+    return { ...shared, what: "oldest known version", origin: manager ? `last recorded writer: ${visible(manager)}` : origin, content };
+  }
+  const more = changed.length > FIELDS_SHOWN ? [`${changed.length - FIELDS_SHOWN} more`] : [];
   const lines = (text) => visible(text).trimEnd().split("\n");
-  if (before === null) return el("pre", {}, visible(yaml));
-  return el("pre", { class: "diff" }, shortened(diff(lines(before), lines(yaml))).map(([mark, line]) => el("span", { class: CLASSES[mark] }, `${mark} ${line}`)));
+  const what = visible([...changed.slice(0, FIELDS_SHOWN), ...more].join(", ")) || "no field";
+  return { ...shared, what, content: () => changedLines(lines(before), lines(yaml)) };
+}
+
+/** @type {(last: Version) => Item} */
+const deletion = ({ revision, yaml }) => ({
+  id: "deleted",
+  what: "deleted",
+  origin: `after version ${revision}`,
+  title: "The last version",
+  content: () => el("pre", {}, visible(yaml)),
+});
+
+/**
+ * @param {History} newer ends at the newest version of `older`
+ * @param {History} older
+ * @returns {History}
+ */
+function joined(newer, older) {
+  const all = [...newer.versions, ...older.versions];
+  const statuses = all.filter((version) => version.isStatusOnly).slice(VERSIONS_MAX);
+  const others = all.filter((version) => !version.isStatusOnly).slice(VERSIONS_MAX);
+  return {
+    ...older,
+    versions: all.filter((version) => !statuses.includes(version) && !others.includes(version)),
+    omitted: newer.omitted + older.omitted + statuses.length,
+    end: others.length > 0 ? "limit" : older.end,
+    isDeleted: newer.isDeleted,
+  };
 }
 
 /**
+ * The caller polls the object, and calls `follow` with its resource version, "deleted", or null if it cannot be read.
  * @param {import("./api.js").View} view
  * @param {import("./api.js").Reference & {reveal: boolean}} object
  */
-export function versions({ session, signal }, object) {
+export function versions({ session, parameters, signal }, object) {
   const node = el("div", {}, el("p", { class: "empty" }, "Loading…"));
   const ends = {
     limit: "Older versions are left out. On a server, rudder history shows all.",
@@ -35,32 +81,66 @@ export function versions({ session, signal }, object) {
       ? "This is as far back as the backups go."
       : "The store keeps versions for 5 to 10 minutes. On a server, rudder console --backups also shows older ones.",
   };
+  /** @type {?History} */
+  let history = null;
+  /** What `follow` was given when the history was read. */
+  let readAt = null;
+  let isReading = false;
+  let chosen = parameters.get("version");
+  let showsStatus = parameters.get("status") === "true";
 
-  /** @param {{versions: Version[], end: string, archiveError: ?string}} history */
-  function draw({ versions, end, archiveError }) {
-    const detail = el("section", { class: "card" });
-    const what = ({ changed }) => {
-      if (changed === null) return end === "created" ? "created" : "oldest known version";
-      const more = changed.length > FIELDS_SHOWN ? [`${changed.length - FIELDS_SHOWN} more`] : [];
-      return visible([...changed.slice(0, FIELDS_SHOWN), ...more].join(", "));
-    };
-    const choose = (index) => {
-      buttons.forEach((button, i) => button.setAttribute("aria-pressed", i === index));
-      update(detail, el("h2", {}, `Resource version ${versions[index].revision}`), changes(versions[index]));
-    };
-    const buttons = versions.map((version, index) => el("button", { onclick: () => choose(index) },
-      what(version), el("span", { class: "sub" }, origin(version))));
-    const items = buttons.map((button) => el("li", {}, button));
-    const hideStatus = (isHidden) => items.forEach((item, i) => item.toggleAttribute("hidden", isHidden && isStatusOnly(versions[i])));
-    choose(0);
-    update(node, archiveError && notice("warn", `The backups cannot be read: ${archiveError}`), el("div", { class: "split" },
-      el("section", { class: "card" }, el("h2", {}, "Versions"),
-        versions.some(isStatusOnly) && el("div", { class: "filters" }, checkbox("Hide changes of the status", false, hideStatus)),
-        el("ul", { class: "versions" }, items),
-        !archiveError && ends[end] && el("p", { class: "sub" }, ends[end])),
-      detail));
+  /** @param {string} id */
+  function choose(id) {
+    chosen = id;
+    remember({ version: id });
+    draw();
   }
 
-  get("history", object, signal).then(draw, (error) => update(node, failure(error)));
-  return node;
+  /** @param {boolean} isShown */
+  function showStatus(isShown) {
+    showsStatus = isShown;
+    remember({ status: isShown });
+    draw();
+  }
+
+  function draw() {
+    const { versions, omitted, end, isDeleted, archiveError } = history;
+    const problem = archiveError && notice("warn", `The backups cannot be read: ${archiveError}`);
+    const note = (text) => text && el("p", { class: "sub" }, text);
+    if (versions.length === 0) return update(node, problem, el("p", { class: "empty" }, "No version is known."), note(!archiveError && ends[end]));
+    const items = versions.filter((version) => showsStatus || !version.isStatusOnly).map((version) => item(version, end === "created"));
+    if (isDeleted) items.unshift(deletion(versions[0]));
+    const current = items.find(({ id }) => id === chosen) ?? items[0];
+    const statuses = omitted + versions.filter((version) => version.isStatusOnly).length;
+    const line = ({ id, what, origin }) => el("li", { "data-key": id },
+      el("button", { "aria-pressed": String(id === current.id), onclick: () => choose(id) }, what, el("span", { class: "sub" }, origin)));
+    update(node, problem, el("div", { class: "split" },
+      el("section", { class: "card" }, el("h2", {}, "Versions"),
+        statuses > 0 && el("div", { class: "filters" }, checkbox(`Show ${many(statuses, "change")} of the status`, showsStatus, showStatus)),
+        el("ul", { class: "versions" }, items.map(line)),
+        note(showsStatus && omitted > 0 && `Left out: ${many(omitted, "older change")} of the status.`),
+        note(!archiveError && ends[end])),
+      current && el("section", { class: "card" }, el("h2", {}, current.title), current.content())));
+  }
+
+  /** @param {?string} state */
+  async function follow(state) {
+    if (state === null) {
+      readAt = null;
+      update(node);
+    }
+    if (state === readAt || isReading) return;
+    isReading = true;
+    try {
+      const fresh = await get("history", { ...object, known: history?.versions[0]?.revision ?? 0 }, signal);
+      history = fresh.end === "known" ? joined(fresh, history) : fresh;
+      readAt = state;
+      draw();
+    } catch (error) {
+      update(node, failure(error));
+    }
+    isReading = false;
+  }
+
+  return { node, follow };
 }

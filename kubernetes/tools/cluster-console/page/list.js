@@ -1,10 +1,13 @@
 // Tables of objects. The server filters, sorts and sends one page.
 
-import { get, poll, update } from "./api.js";
+import { get } from "./api.js";
 import { count, size } from "./bytes.js";
 import { el, notice, table } from "./dom.js";
 import { causes } from "./explanation.js";
 import { age, checkbox, cpu, kindAndName, link, pill, select, shortKind, visible } from "./format.js";
+import { poll } from "./live.js";
+import { parameters as currentParameters, remember } from "./place.js";
+import { update } from "./update.js";
 import { plots } from "./usage.js";
 
 /**
@@ -67,7 +70,7 @@ function columns(kinds, rows, cause) {
 }
 
 /**
- * A card with a live table. `change` merges into the query.
+ * A card with a live table. `change` merges into the query. The page is kept in the address.
  * @param {AbortSignal} signal
  * @param {string} title
  * @param {Record<string, string | number | boolean>} query
@@ -75,23 +78,26 @@ function columns(kinds, rows, cause) {
  */
 export function liveTable(signal, title, query, { withCauses = true } = {}) {
   const body = el("div", {}, el("p", { class: "empty" }, "Loading…"));
-  const footer = el("div");
-  let [list, loading] = [null, new AbortController()];
+  // An object's view has several tables, each with a title.
+  const pageParameter = title ? `${title.toLowerCase()}Page` : "page";
+  let list = null;
+  let loading = new AbortController();
   const cause = withCauses ? causes(body, signal, draw) : () => null;
 
   function draw() {
     if (!list) return;
     const { rows, errors, total, page, pages } = list;
     const shown = rows.length > 0 && columns(query.kinds, rows, cause);
-    update(body, errors.map((error) => notice("warn", error)),
-      shown ? table("", shown, rows.map((row) => shown.map(([, , cell]) => cell(row)))) : el("p", { class: "empty" }, "None."));
     const turn = (text, step, disabled) => el("button", { class: "quiet", disabled, onclick: () => change({ page: list.page + step }) }, text);
-    update(footer, pages > 1 && el("p", { class: "pager" }, el("span", {}, `${count(total)} in all, page ${page + 1} of ${count(pages)}`),
-      turn("Previous", -1, page === 0), turn("Next", 1, page === pages - 1)));
+    update(body, errors.map((error) => notice("warn", error)),
+      shown ? table("", shown, rows.map((row) => shown.map(([, , cell]) => cell(row)))) : el("p", { class: "empty" }, "None."),
+      pages > 1 && el("p", { class: "pager" }, el("span", {}, `${count(total)} in all, page ${page + 1} of ${count(pages)}`),
+        turn("Previous", -1, page === 0), turn("Next", 1, page === pages - 1)));
   }
 
   function change(changes) {
     query = { ...query, page: 0, ...changes };
+    remember({ [pageParameter]: query.page > 0 ? query.page + 1 : null });
     loading.abort();
     loading = new AbortController();
     const either = AbortSignal.any([signal, loading.signal]);
@@ -106,8 +112,8 @@ export function liveTable(signal, title, query, { withCauses = true } = {}) {
     });
   }
 
-  change({});
-  return { card: el("section", { class: "card" }, title && el("h2", {}, title), body, footer), change };
+  change({ page: Math.max(0, (Number.parseInt(currentParameters().get(pageParameter)) || 1) - 1) });
+  return { card: el("section", { class: "card" }, title && el("h2", {}, title), body), change };
 }
 
 /**
@@ -121,11 +127,10 @@ function filtered({ signal, namespace, parameters }, kinds, sorts, choices = und
   const query = { kinds, namespace, search: parameters.get("search") ?? "", sort: parameters.get("sort") ?? sorts[0][0], unhealthy: parameters.get("unhealthy") === "true" };
   const { card, change } = liveTable(signal, "", query);
   const set = (name) => (value) => {
-    parameters.set(name, value);
-    history.replaceState(null, "", `${location.hash.split("?")[0]}?${parameters}`);
+    remember({ [name]: value });
     change({ [name]: value });
   };
-  const search = el("input", { type: "search", "aria-label": "Filter", placeholder: "Filter by text, or by a label: app=web", value: query.search });
+  const search = el("input", { type: "search", "aria-label": "Filter", placeholder: "Filter by text, or by labels: app=web,tier!=db", value: query.search });
   search.addEventListener("input", () => set("search")(search.value));
   return [el("div", { class: "filters" },
     choices && select("Kind", choices.toSorted().map((kind) => [kind, kind]), kinds, set("kinds")),

@@ -1,19 +1,22 @@
 // One object: its status, and tabs for its summary, logs, YAML and history.
 
-import { get, poll, update } from "./api.js";
+import { get } from "./api.js";
 import { el, table } from "./dom.js";
 import { findings } from "./explanation.js";
-import { address, age, facts, kindAndName, link, pill, shortKind, visible } from "./format.js";
+import { address, age, facts, kindAndName, lines, link, pill, shortKind, visible } from "./format.js";
 import { versions } from "./history.js";
 import { liveTable } from "./list.js";
+import { poll } from "./live.js";
 import { logs } from "./logs.js";
+import { update } from "./update.js";
 import { plots } from "./usage.js";
 
 /**
  * @typedef {import("./api.js").Reference} Reference
  * @typedef {import("./api.js").View} View
  * @typedef {{row: import("./api.js").Row, labels: Record<string, string>, selector: ?string, owners: Reference[],
- *   containers: string[], pod: ?{containers: string[][], volumes: string[][]}, yaml: string}} Details
+ *   uid: string, staticUid: ?string, resourceVersion: string, containers: string[], defaultContainer: ?string,
+ *   pod: ?{containers: string[][], volumes: string[][]}, yaml: string}} Details
  */
 
 /** @param {Details} details */
@@ -44,13 +47,13 @@ function podTables({ pod }) {
  * @param {Details} details
  * @param {Element} tables a pod's containers and volumes, which the caller keeps current
  */
-function summary(signal, object, { row, selector }, tables) {
+function summary(signal, object, { row, selector, uid, staticUid }, tables) {
   const { kind, namespace, name } = row;
   const explanation = el("div");
   poll(signal, explanation, 5000, async () => update(explanation, findings(await get("explanation", object, signal))));
   const pods = (query) => liveTable(signal, "Pods", { kinds: "Pod", namespace, ...query }, { withCauses: kind === "Node" }).card;
   // The events of objects outside namespaces are in `default`.
-  const events = { kinds: "Event", namespace: namespace || "default", about: `${shortKind(kind)}/${name}`, sort: "age" };
+  const events = { kinds: "Event", namespace: namespace || "default", about: `${shortKind(kind)}/${name}`, uids: `${uid},${staticUid ?? ""}`, sort: "age" };
   return [
     explanation,
     tables,
@@ -69,28 +72,46 @@ export function object(view) {
   const tabs = { summary: "Summary", ...(kind === "Pod" ? { logs: "Logs" } : {}), yaml: "YAML", history: "History" };
   const tab = Object.hasOwn(tabs, parameters.get("tab")) ? parameters.get("tab") : "summary";
   const reveal = parameters.has("reveal") && session.showsSecrets;
-  const [head, body, yaml] = [el("div"), el("div"), el("pre", { tabindex: 0 })];
+  const head = el("div");
+  const body = el("div");
   const tables = el("div");
-  /** @type {Details} */
-  let details;
+  const yaml = el("pre", { tabindex: 0 });
+  // Unlike the other tabs, the history is there without the object.
+  const history = tab === "history" && versions(view, { ...id, reveal });
+  const contents = {
+    summary: (signal, details) => summary(signal, id, details, tables),
+    logs: (signal, details) => logs(signal, id, details),
+    yaml: () => el("section", { class: "card" }, yaml),
+    history: () => null,
+  };
+  /** @type {?{uid: string, end: AbortController}} The object that the body is about. */
+  let shown = null;
 
-  const secrecy = () => kind === "Secret" && el("p", { class: "soft" }, session.showsSecrets
+  /** @param {?Details} details */
+  function drawBody(details) {
+    if (shown?.uid === details?.uid) return;
+    shown?.end.abort();
+    shown = details && { uid: details.uid, end: new AbortController() };
+    body.replaceChildren(el("div", {}, details && contents[tab](AbortSignal.any([signal, shown.end.signal]), details)));
+  }
+
+  poll(signal, head, 2000, async () => {
+    try {
+      const details = await get("object", { ...id, reveal }, signal);
+      update(head, heading(details));
+      update(tables, podTables(details));
+      if (tab === "yaml") update(yaml, lines(details.yaml));
+      drawBody(details);
+      if (history) history.follow(details.resourceVersion);
+    } catch (error) {
+      drawBody(null);
+      if (history) history.follow(error.status === 404 ? "deleted" : null);
+      throw error;
+    }
+  });
+  const links = Object.entries(tabs).map(([other, text]) => el("a", { href: address(id, { tab: other }), "aria-current": other === tab && "page" }, text));
+  const secrecy = kind === "Secret" && tab !== "summary" && el("p", { class: "soft" }, session.showsSecrets
     ? el("a", { href: address(id, reveal ? { tab } : { tab, reveal: "" }) }, reveal ? "Hide the values" : "Show the values")
     : "The values are hidden. To see them, start rudder console with --show-secrets.");
-  const contents = {
-    summary: () => summary(signal, id, details, tables),
-    logs: () => logs(signal, id, details.containers),
-    yaml: () => [secrecy(), el("section", { class: "card" }, yaml)],
-    history: () => [secrecy(), versions(view, { ...id, reveal })],
-  };
-  poll(signal, head, 2000, async () => {
-    details = await get("object", { ...id, reveal }, signal);
-    update(head, heading(details));
-    update(tables, podTables(details));
-    update(yaml, new Text(visible(details.yaml)));
-    if (body.hasChildNodes()) return;
-    const links = Object.entries(tabs).map(([other, text]) => el("a", { href: address(id, { tab: other }), "aria-current": other === tab && "page" }, text));
-    body.append(el("nav", { class: "tabs", "aria-label": "Parts of the object" }, links), el("div", {}, contents[tab]()));
-  });
-  return [head, body];
+  return [head, el("nav", { class: "tabs", "aria-label": "Parts of the object" }, links), secrecy, body, history && history.node];
 }

@@ -1,10 +1,11 @@
 // The view of the whole cluster, and the summary in the page's header.
 
-import { failure, update } from "./api.js";
 import { count, many } from "./bytes.js";
 import { el, notice } from "./dom.js";
 import { prose } from "./explanation.js";
 import { kindAndName, pill, visible } from "./format.js";
+import { failure } from "./live.js";
+import { update } from "./update.js";
 import { plots } from "./usage.js";
 
 /**
@@ -24,9 +25,10 @@ const TILES = [
   ["claims", "Volume claims", "#/objects?kinds=PersistentVolumeClaim"],
 ];
 
-/** @param {Overview | Error} overview */
+/** @param {?(Overview | Error)} overview */
 export function summary(overview) {
-  if (overview instanceof Error) return { health: "bad", status: "No answer" };
+  if (!overview) return { health: "plain", status: "Checking…" };
+  if (overview instanceof Error) return { health: "bad", status: "Health unknown" };
   const { failedChecks, counts, survey, errors } = overview;
   if (failedChecks.length > 0) return { health: "bad", status: "API server not ready" };
   if (survey?.total > 0) return { health: counts.nodes?.unhealthy > 0 ? "bad" : "warn", status: many(survey.total, "problem") };
@@ -62,7 +64,7 @@ function tiles({ counts, failedChecks, survey }, version) {
 function item(problem) {
   const { namespace, reason, cause, details, nextStep, origin, affected, affectedTotal } = problem;
   const more = affectedTotal - affected.length;
-  return el("li", {}, pill({ health: "warn", status: reason }), kindAndName(problem), namespace && el("span", { class: "soft" }, ` in ${namespace}`),
+  return el("li", { "data-key": `${problem.kind} ${namespace} ${problem.name}` }, pill({ health: "warn", status: reason }), kindAndName(problem), namespace && el("span", { class: "soft" }, ` in ${namespace}`),
     el("p", {}, prose(cause)),
     details.length > 0 && el("pre", {}, visible(details.join("\n"))),
     nextStep && el("p", {}, el("b", {}, "Next step: "), prose(nextStep)),
@@ -74,8 +76,9 @@ function item(problem) {
 function coverage({ problems, survey, errors }) {
   const note = (text) => el("p", { class: "empty" }, prose(text));
   if (!survey) return [note(errors.length > 0 ? "Not checked." : "Checking…")];
+  const none = survey.notChecked.length === 0 ? "None found." : "Unknown: not everything could be checked.";
   return [
-    survey.total + survey.warnings === 0 && note("None found."),
+    survey.total + survey.warnings === 0 && note(none),
     survey.warnings > 0 && el("p", { class: "empty" }, el("a", { href: "#/events?unhealthy=true" }, many(survey.warnings, "current warning"))),
     survey.total > problems.length && note(`These are the first ${problems.length} of ${count(survey.total)}. Select a namespace, or run \`rudder why\`.`),
     note(`Checked at ${new Date(survey.time * 1000).toLocaleTimeString()}: ${survey.checked.join(", ") || "nothing"}.`),
@@ -90,8 +93,10 @@ function coverage({ problems, survey, errors }) {
  * @param {() => ?(Overview | Error)} latest
  */
 export function cluster({ session, namespace, signal }, latest) {
-  const [notices, counts] = [el("div"), el("div", { class: "tiles" })];
-  const [items, notes] = [el("ul", { class: "problems" }), el("div", {}, el("p", { class: "empty" }, "Loading…"))];
+  const notices = el("div");
+  const counts = el("div", { class: "tiles" });
+  const items = el("ul", { class: "problems" });
+  const notes = el("div", {}, el("p", { class: "empty" }, "Loading…"));
   const problems = el("section", { class: "card" }, el("h2", {}, "Problems"), items, notes);
 
   function draw() {

@@ -1,14 +1,17 @@
 // The results of the header's search.
 
-import { failure, get, update } from "./api.js";
+import { get } from "./api.js";
 import { count, many } from "./bytes.js";
 import { el, notice, table } from "./dom.js";
 import { link, pill, visible } from "./format.js";
+import { poll } from "./live.js";
+import { update } from "./update.js";
 
 /** @typedef {{rows: import("./api.js").Row[], total: number, forbidden: string[], errors: string[]}} Results */
 
-// The other kinds cost a list each, so they wait longer for the typing to end.
-const [COMMON_DELAY_MS, OTHERS_DELAY_MS] = [120, 500];
+// The other kinds cost a list each, so they wait longer for the typing to end, and are refreshed less often.
+const COMMON = { others: false, delayMs: 120, pauseMs: 2000 };
+const OTHERS = { others: true, delayMs: 500, pauseMs: 30_000 };
 const FORBIDDEN_NAMES_MAX = 8;
 
 /**
@@ -41,15 +44,13 @@ function found({ rows, total, forbidden, errors }, text, others) {
 export function search({ namespace, parameters, signal }) {
   const text = (parameters.get("text") ?? "").trim();
   const heading = el("h1", {}, "Search", namespace && el("span", { class: "soft" }, ` in ${namespace}`));
-  if (!text) return [heading, el("p", { class: "empty" }, "Type part of a name, an image, an address or a host, or a label as app=web.")];
-  const card = (title, others, delay) => {
+  if (!text) return [heading, el("p", { class: "empty" }, "Type part of a name, an image, an address or a host, or labels as app=web,tier!=db.")];
+  const card = (title, { others, delayMs, pauseMs }) => {
     const body = el("div", {}, el("p", { class: "empty" }, "Searching…"));
     // No event says that the user has stopped typing. Each key leaves this view, which aborts the request.
-    setTimeout(async () => {
-      if (signal.aborted) return;
-      update(body, await get("search", { namespace, text, others }, signal).then((results) => found(results, text, others), failure));
-    }, delay);
+    const refresh = async () => update(body, found(await get("search", { namespace, text, others }, signal), text, others));
+    setTimeout(() => poll(signal, body, pauseMs, refresh), delayMs);
     return el("section", { class: "card results" }, el("h2", {}, title), body);
   };
-  return [heading, card("Workloads, pods, services and nodes", false, COMMON_DELAY_MS), card("Other kinds, by name and label", true, OTHERS_DELAY_MS)];
+  return [heading, card("Workloads, pods, services and nodes", COMMON), card("Other kinds, by name and label", OTHERS)];
 }

@@ -1,10 +1,12 @@
 // The plots of CPU and memory, against requests and capacity.
 
-import { get, poll, update } from "./api.js";
+import { get } from "./api.js";
 import { size } from "./bytes.js";
 import { el } from "./dom.js";
 import { cpu, visible } from "./format.js";
+import { poll } from "./live.js";
 import { plot } from "./plot.js";
+import { update } from "./update.js";
 
 /**
  * @typedef {import("./api.js").Usage} Usage
@@ -43,7 +45,7 @@ export function plots(signal, subject, filter) {
     try {
       samples = await get("usage", filter, signal);
     } catch (error) {
-      update(node, message(`No metrics from metrics.k8s.io: ${visible(error.message)}`));
+      update(node, message(`No metrics from metrics.k8s.io: ${visible(error.detail ?? error.message)}`));
       return;
     }
     if (samples.points.length === 0) {

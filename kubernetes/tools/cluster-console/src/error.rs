@@ -1,5 +1,7 @@
 //! The error of a request, which the page shows as text.
 
+use std::iter;
+
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::json;
@@ -20,6 +22,11 @@ impl Error {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
+    /// The page says that the API server does not answer, and gives the message as the reason.
+    pub(crate) fn no_answer(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, message)
+    }
+
     pub(crate) fn is_forbidden(&self) -> bool {
         self.status == StatusCode::FORBIDDEN
     }
@@ -27,6 +34,11 @@ impl Error {
 
 impl From<api_client::Error> for Error {
     fn from(error: api_client::Error) -> Self {
+        if let api_client::Error::Transport(cause) = &error {
+            // The outer errors only name layers of the HTTP client.
+            let chain = iter::successors(Some::<&dyn std::error::Error>(cause.as_ref()), |error| error.source());
+            return Self::no_answer(chain.last().map(ToString::to_string).unwrap_or_default());
+        }
         match error.code().and_then(|code| StatusCode::from_u16(code).ok()) {
             // To the page, 401 means that its own token is wrong.
             Some(StatusCode::UNAUTHORIZED) => {

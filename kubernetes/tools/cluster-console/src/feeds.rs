@@ -5,6 +5,7 @@ use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
+    task::AbortHandle,
     time::{Instant, sleep_until},
 };
 
@@ -19,6 +20,13 @@ pub type State<T> = Option<Result<T, Error>>;
 struct Feed<T> {
     state: watch::Receiver<State<T>>,
     last_used: Instant,
+    task: AbortHandle,
+}
+
+impl<T> Drop for Feed<T> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
 }
 
 /// One task for each key and namespace. The empty namespace stands for all.
@@ -49,15 +57,14 @@ impl<K: Clone + Eq + Hash + Send + Sync + 'static, T: Send + Sync + 'static> Fee
         let scope = if is_covered { all } else { (key.clone(), namespace.to_owned()) };
         let feed = feeds.entry(scope.clone()).or_insert_with(|| {
             let (sender, state) = watch::channel(None);
-            let task = tokio::spawn(start(sender));
+            let task = tokio::spawn(start(sender)).abort_handle();
             let feeds = Self(self.0.clone());
             tokio::spawn(async move {
                 while let Some(deadline) = feeds.remove_if_idle(&scope) {
                     sleep_until(deadline).await;
                 }
-                task.abort();
             });
-            Feed { state, last_used: Instant::now() }
+            Feed { state, last_used: Instant::now(), task }
         });
         feed.last_used = Instant::now();
         feed.state.clone()
@@ -70,6 +77,11 @@ impl<K: Clone + Eq + Hash + Send + Sync + 'static, T: Send + Sync + 'static> Fee
     {
         let state = self.0.lock().get(&(key, namespace.to_owned()))?.state.clone();
         state.borrow().clone()
+    }
+
+    /// Ends all feeds, and forgets their states.
+    pub fn clear(&self) {
+        self.0.lock().clear();
     }
 
     /// Returns when to check again, if the feed stays.

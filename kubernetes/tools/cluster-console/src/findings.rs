@@ -131,6 +131,11 @@ impl Surveyor {
     pub fn latest(&self, namespace: &str) -> Option<Arc<Findings>> {
         [namespace, ""].into_iter().find_map(|scope| self.0.peek(scope.to_owned(), "")?.ok())
     }
+
+    /// Drops the findings and the surveys in progress. The next [`Self::follow`] starts anew.
+    pub fn forget(&self) {
+        self.0.clear();
+    }
 }
 
 async fn repeat(client: Client, scope: Scope, state: watch::Sender<State<Arc<Findings>>>) {
@@ -141,9 +146,10 @@ async fn repeat(client: Client, scope: Scope, state: watch::Sender<State<Arc<Fin
             Ok(Err(error)) => Err(Error::from(error)),
             Err(_) => Err(Error::new(StatusCode::GATEWAY_TIMEOUT, "the survey timed out")),
         };
+        let pause = if findings.is_ok() { began.elapsed() * PAUSE_FACTOR } else { PAUSE_MIN };
         state.send_replace(Some(findings));
         // A survey also reads logs and compares with the clock, so no watch tells when its result changes.
-        sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 

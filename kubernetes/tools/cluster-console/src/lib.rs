@@ -9,6 +9,8 @@
 //! | [`access`] | the token, and the checks of `Host` and `Origin` |
 //! | [`page`] | the files of `page/`, and those shared with Pintle's console |
 //! | [`overview`], [`list`], [`object`], [`history`], [`plot`], [`search`] | the responses |
+//! | [`heartbeat`] | whether the API server answers |
+//! | [`filter`] | the words and label selectors that a user types |
 //! | [`state`] | the settings, and what the responses share |
 //! | [`archive`] | the source of versions that the store has compacted |
 //! | [`kinds`] | the cluster's kinds, from discovery |
@@ -22,8 +24,10 @@ mod access;
 mod archive;
 mod error;
 mod feeds;
+mod filter;
 mod findings;
 mod health;
+mod heartbeat;
 mod history;
 mod kinds;
 mod labels;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     error::Error,
+    filter::RowFilter,
     labels,
     row::Row,
     state::Console,
@@ -24,7 +25,7 @@ pub struct Query {
     /// One or more kinds, separated by commas.
     kinds: String,
     namespace: String,
-    /// Words that must all occur in a row, or `KEY=VALUE` for a label.
+    /// See [`RowFilter`].
     search: String,
     unhealthy: bool,
     /// A label selector.
@@ -33,6 +34,8 @@ pub struct Query {
     node: String,
     /// Only the events of this `Kind/name`.
     about: String,
+    /// That object's uids, separated by commas.
+    uids: String,
     sort: Sort,
     page: usize,
 }
@@ -66,13 +69,13 @@ pub async fn page(console: &Console, query: &Query) -> Result<Value, Error> {
     if !is_any_readable {
         return Err(errors.swap_remove(0));
     }
-    let search = query.search.to_lowercase();
+    let search = RowFilter::parse(&query.search);
     found.retain(|row| {
         (!query.unhealthy || row.health.is_unhealthy())
             && labels::matches(&selector, &row.labels)
             && (query.node.is_empty() || row.cell("Node") == query.node)
-            && (query.about.is_empty() || is_about(row, &query.about))
-            && contains_all(row, &search)
+            && (query.about.is_empty() || is_about(row, &query.about, &query.uids))
+            && search.matches(row)
     });
 
     let usage = |row: &Row| current_usage(console, &query.namespace, row);
@@ -116,24 +119,13 @@ fn position(row: &Row) -> (&str, &str) {
     (&row.id.namespace, &row.id.name)
 }
 
-/// Compares without the group, which many controllers leave out of their events.
-fn is_about(event: &Row, object: &str) -> bool {
+/// Compares without the group, which many controllers leave out of their events. The uid tells the object from a former
+/// one of the same name. Some events have none, and a kubelet gives its node's name as the uid.
+fn is_about(event: &Row, object: &str, uids: &str) -> bool {
     let (kind, name) = object.split_once('/').unwrap_or_default();
-    event.about.as_ref().is_some_and(|about| about.name == name && about.kind.split('.').next() == Some(kind))
-}
-
-/// Whether the row has each of the words, which are in lower case.
-pub fn contains_all(row: &Row, words: &str) -> bool {
-    words.split_whitespace().all(|word| contains(row, word))
-}
-
-fn contains(row: &Row, word: &str) -> bool {
-    let has_label = |(key, value): (&str, &str)| {
-        row.labels.iter().any(|label| label.0.eq_ignore_ascii_case(key) && label.1.eq_ignore_ascii_case(value))
-    };
-    let fields = [&row.id.name, &row.id.namespace, &row.id.kind, &row.status].into_iter();
-    let mut texts = fields.chain(row.cells.iter().map(|(_, text)| text));
-    word.split_once('=').is_some_and(has_label) || texts.any(|text| text.to_lowercase().contains(word))
+    let has_uid = uids.split(',').chain(["", name]).any(|uid| uid == event.about_uid);
+    has_uid
+        && event.about.as_ref().is_some_and(|about| about.name == name && about.kind.split('.').next() == Some(kind))
 }
 
 fn current_usage(console: &Console, scope: &str, row: &Row) -> Option<Usage> {

@@ -27,6 +27,8 @@ pub struct Query {
     /// For logs.
     container: String,
     previous: bool,
+    /// For the history: the newest revision that the page has already.
+    pub known: i64,
 }
 
 impl Query {
@@ -58,10 +60,15 @@ pub async fn object(console: &Console, query: &Query) -> Result<Value, Error> {
     let containers = containers.into_iter().flat_map(|pointer| object.items(pointer));
     Ok(json!({
         "row": row,
+        "uid": object.uid(),
+        // The events of a static pod have the kubelet's own uid for it, not that of its mirror.
+        "staticUid": object["metadata"]["annotations"]["kubernetes.io/config.mirror"],
+        "resourceVersion": object.resource_version(),
         "labels": row.labels,
         "selector": row.selector.as_ref().map(ToString::to_string),
         "owners": owners.map(|owner| Reference::parse(owner, object.namespace())).collect::<Vec<_>>(),
         "containers": containers.map(|container| container.text("/name")).collect::<Value>(),
+        "defaultContainer": object["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"],
         "pod": (resource == PODS).then(|| pod::summary(&object)),
         "yaml": changes::yaml(&object, None, query.reveal),
     }))

@@ -13,8 +13,9 @@ const OWN: &[(&str, &str)] = &files!("../page/":
     "index.html", "icon.svg", "rudder.css", "api.js", "app.js", "explanation.js", "format.js", "history.js", "list.js",
     "logs.js", "object.js", "overview.js", "search.js", "usage.js"
 );
-const SHARED_WITH_PINTLE: &[(&str, &str)] =
-    &files!("../../../../server/src/console/page/": "style.css", "bytes.js", "diff.js", "dom.js", "plot.js");
+const SHARED_WITH_PINTLE: &[(&str, &str)] = &files!("../../../../server/src/console/page/":
+    "style.css", "bytes.js", "diff.js", "dom.js", "live.js", "place.js", "plot.js", "update.js"
+);
 
 pub fn routes() -> Router {
     OWN.iter().chain(SHARED_WITH_PINTLE).fold(Router::new(), |routes, &(name, content)| {

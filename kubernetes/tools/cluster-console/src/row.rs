@@ -52,6 +52,9 @@ pub struct Row {
     pub cells: Vec<(&'static str, String)>,
     /// The object of an event.
     pub about: Option<Reference>,
+    /// That object's uid, if the event has one.
+    #[serde(skip)]
+    pub about_uid: String,
     /// What a node offers to pods.
     pub allocatable: Option<Usage>,
     /// What a pod holds of its node.
@@ -87,6 +90,7 @@ impl Row {
             cause: None,
             cells,
             about: about.map(|about| Reference::parse(about, about.text("/namespace"))),
+            about_uid: about.map_or("", |about| about.text("/uid")).to_owned(),
             allocatable: allocatable.map(Usage::of),
             reservation: if *resource == PODS { Reservation::of(object) } else { None },
             labels: labels::of(object),
@@ -104,6 +108,7 @@ impl Row {
             cause: None,
             cells: Vec::new(),
             about: None,
+            about_uid: String::new(),
             allocatable: None,
             reservation: None,
             labels,

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::{error::Error, kinds, list, row::Row, state::Console};
+use crate::{error::Error, filter::RowFilter, kinds, list, row::Row, state::Console};
 
 const ROWS_MAX: usize = 50;
 const CONCURRENT_LISTS_MAX: usize = 8;
@@ -44,7 +44,7 @@ static COMMON_KINDS: [Resource; 11] = [
 #[serde(default)]
 pub struct Query {
     namespace: String,
-    /// Words that must all occur, or `KEY=VALUE` for a label.
+    /// See [`RowFilter`].
     text: String,
     /// Searches the other kinds instead of the common ones.
     others: bool,
@@ -63,8 +63,9 @@ pub async fn search(console: &Console, query: &Query) -> Result<Value, Error> {
     } else {
         COMMON_KINDS.to_vec()
     };
+    let filter = RowFilter::parse(&query.text);
     let permits = Semaphore::new(CONCURRENT_LISTS_MAX);
-    let lists = join_all(resources.iter().map(|resource| matches(console, query, &text, resource, &permits)));
+    let lists = join_all(resources.iter().map(|resource| matches(console, query, &filter, resource, &permits)));
     let lists = lists.await;
     let mut found = Vec::<Arc<Row>>::new();
     let mut forbidden = Vec::new();
@@ -81,17 +82,17 @@ pub async fn search(console: &Console, query: &Query) -> Result<Value, Error> {
     Ok(json!({"rows": rows, "total": found.len(), "forbidden": forbidden, "errors": errors}))
 }
 
-/// The objects of one kind that contain `text`, which is in lower case.
+/// The objects of one kind that pass the filter.
 async fn matches(
     console: &Console,
     query: &Query,
-    text: &str,
+    filter: &RowFilter,
     resource: &Resource,
     permits: &Semaphore,
 ) -> Result<Vec<Arc<Row>>, Error> {
     if !query.others {
         let mut rows = list::rows(console, resource, &query.namespace).await?;
-        rows.retain(|row| list::contains_all(row, text));
+        rows.retain(|row| filter.matches(row));
         return Ok(rows);
     }
     let _permit = permits.acquire().await;
@@ -100,7 +101,7 @@ async fn matches(
         let metadata = &object.metadata;
         let labels = metadata.labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let row = Row::without_status(resource, metadata.namespace.as_str(), metadata.name.as_str(), labels);
-        list::contains_all(&row, text).then(|| Arc::new(row))
+        filter.matches(&row).then(|| Arc::new(row))
     });
     match timeout(LIST_TIMEOUT, listed).await {
         Ok(rows) => Ok(rows?.into_iter().flatten().collect()),

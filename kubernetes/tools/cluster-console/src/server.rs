@@ -25,7 +25,7 @@ use crate::{
     access::{self, Token},
     error::Error,
     findings::Surveyor,
-    history,
+    heartbeat, history,
     kinds::{self, Kinds},
     list, object, overview, page, plot, response, search,
     state::{Console, Settings},
@@ -114,6 +114,7 @@ macro_rules! read {
 
 fn routes(console: Arc<Console>) -> Router {
     Router::new()
+        .route("/api/heartbeat", get(heartbeat::heartbeat))
         .route("/api/session", get(session))
         .route("/api/overview", read!(overview, Scope))
         .route("/api/usage", read!(plot::plot, plot::Query))

@@ -1,84 +1,103 @@
 // The server, and who asks it. The token is in this module's memory only: it goes with the page.
 
+import { untilOutage } from "./live.js";
+
+const LOGIN_TIMEOUT_MS = 30_000;
+const FOR_LOGIN = /user name is empty|invalid auth token|revision of auth store is old/;
+
 let token = null;
 let name = null;
 
 /** What the server refused, in its words. */
-export class Refused extends Error {
-  constructor(message, code) {
-    super(message);
-    this.code = code;
-  }
+export class Refused extends Error {}
 
-  /** Whether another log-in would help. */
-  get isForLogin() {
-    return this.code === 16 || /user name is empty|invalid auth token/.test(this.message);
-  }
+/**
+ * Also fires the event `signedout` if another log-in would help.
+ * @param {string} message
+ */
+export function refused(message) {
+  if (FOR_LOGIN.test(message)) dispatchEvent(new Event("signedout"));
+  return new Refused(message);
 }
 
-const headers = () => (token ? { Authorization: token } : {});
-
-async function refusal(response) {
-  const text = await response.text();
+/** @param {string} text the body of an error response */
+function messageOf(text) {
   try {
     const answer = JSON.parse(text);
-    const { message, error, code, grpc_code: grpc } = answer.error?.message ? answer.error : answer;
-    return new Refused(message ?? error ?? text, code ?? grpc);
+    return answer.error?.message ?? answer.message ?? text;
   } catch {
-    return new Refused(text || `status ${response.status}`, undefined);
+    return text;
   }
 }
 
-async function fetched(path, options) {
-  let response;
+/**
+ * @template T
+ * @param {string} path
+ * @param {?object} message what is posted
+ * @param {AbortSignal} signal
+ * @param {(response: Response) => Promise<T>} read
+ */
+async function request(path, message, signal, read) {
+  const options = { headers: token ? { Authorization: token } : {}, credentials: "omit", referrerPolicy: "no-referrer", signal: untilOutage(signal) };
   try {
-    response = await fetch(path, { ...options, headers: headers(), credentials: "omit", referrerPolicy: "no-referrer" });
+    const response = await fetch(path, message ? { ...options, method: "POST", body: JSON.stringify(message) } : options);
+    if (!response.ok) throw refused(messageOf(await response.text()) || `status ${response.status}`);
+    return await read(response);
   } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new Refused("This member does not answer.", undefined);
+    throw error instanceof Refused ? error : new Error("This member does not answer.", { cause: error });
   }
-  if (!response.ok) throw await refusal(response);
-  return response;
 }
 
-/** The console's own data. */
-export async function get(what, parameters = {}) {
-  const query = new URLSearchParams(parameters).toString();
-  return (await fetched(`/console/api/${what}${query && "?"}${query}`, {})).json();
-}
+/**
+ * The console's own data.
+ * @param {string} what
+ * @param {Record<string, string | number>} parameters
+ * @param {AbortSignal} signal
+ */
+export const get = (what, parameters, signal) =>
+  request(`/console/api/${what}?${new URLSearchParams(parameters)}`, null, signal, (response) => response.json());
 
-/** A call of the API. */
-export async function call(path, message) {
-  return (await fetched(`/v3/${path}`, { method: "POST", body: JSON.stringify(message) })).json();
-}
+/**
+ * A call of the API.
+ * @param {string} path
+ * @param {object} message
+ * @param {AbortSignal} signal
+ */
+export const call = (path, message, signal) => request(`/v3/${path}`, message, signal, (response) => response.json());
 
-/** A call with many answers; returns when they end. */
-export async function stream(path, message, onAnswer, signal) {
-  const response = await fetched(`/v3/${path}`, { method: "POST", body: JSON.stringify(message), signal });
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+/**
+ * A call with many answers; returns when they end.
+ * @param {string} path
+ * @param {object} message
+ * @param {AbortSignal} signal
+ * @param {(answer: object) => void} onAnswer
+ */
+export const stream = (path, message, signal, onAnswer) => request(`/v3/${path}`, message, signal, async (response) => {
+  const reader = response.body.getReader();
+  const decoder = new TextDecoder();
   let rest = "";
   for (;;) {
     const { done, value } = await reader.read();
     if (done) return;
-    const lines = (rest + value).split("\n");
+    const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
     rest = lines.pop();
     for (const line of lines.filter((line) => line.trim())) {
       const answer = JSON.parse(line);
-      if (answer.error) throw new Refused(answer.error.message, answer.error.grpc_code);
+      if (answer.error) throw refused(answer.error.message);
       onAnswer(answer.result);
     }
   }
-}
+});
 
 export const user = () => name;
-export const isLoginNeeded = async () => Boolean((await call("auth/status", {})).enabled) && token === null;
 
 export async function logIn(user, password) {
-  token = null;
-  const answer = await call("auth/authenticate", { name: user, password });
-  [token, name] = [answer.token, user];
+  const answer = await call("auth/authenticate", { name: user, password }, AbortSignal.timeout(LOGIN_TIMEOUT_MS));
+  token = answer.token;
+  name = user;
 }
 
 export function logOut() {
-  [token, name] = [null, null];
+  token = null;
+  name = null;
 }

@@ -2,8 +2,17 @@
 
 import { get } from "./api.js";
 import { count, size } from "./bytes.js";
-import { el, notice, repeat, table } from "./dom.js";
+import { el, notice, table } from "./dom.js";
+import { poll } from "./live.js";
 import { plot } from "./plot.js";
+import { update } from "./update.js";
+
+/**
+ * @typedef {{id: string, name: string, is_learner: boolean, client_urls: string[], error: ?string,
+ *   state: ?({leader: string, problems: string[]} & Record<string, number | string>)}} Member
+ * @typedef {{cluster: string, member: string, etcd: string, auth_revision: number, members: Member[],
+ *   alarms: {member: string, kind: string}[]}} Overview `member` is the id of the one that answers.
+ */
 
 const KEPT = 900;
 const perSecond = (value) => `${value >= 100 ? count(Math.round(value)) : Number(value.toFixed(1))}`;
@@ -18,60 +27,46 @@ const PLOTS = [
   ["Size of the store", [["size_bytes", "On disk"]], size, { base: 1024 }],
 ];
 
-export function cluster(part, _, refused) {
+/** @param {import("./app.js").View} view */
+export function cluster({ signal, overview }) {
   const head = el("div");
   const members = el("section", { class: "card" });
   const plots = el("div", { class: "plots" });
-  part.append(el("h1", {}, "Cluster"), head, members, plots);
+  const draw = () => {
+    update(head, heading(overview()));
+    update(members, memberTable(overview()));
+  };
+  addEventListener("overview", draw, { signal });
+  draw();
   let points = [];
-  const look = async () => {
-    try {
-      const overview = await get("overview");
-      showHealth(overview);
-      head.replaceChildren(...heading(overview));
-      members.replaceChildren(memberTable(overview));
-    } catch (error) {
-      showHealth(null);
-      refused(error, head);
-    }
-  };
-  const draw = async () => {
-    try {
-      const fresh = await get("series", { since: points.at(-1)?.at ?? 0 });
-      points = [...points, ...fresh].slice(-KEPT);
-      plots.replaceChildren(...PLOTS.map(([title, lines, write, options]) => plot(title, lines, write, points, options)));
-    } catch {
-      // The members' request says what is wrong.
-    }
-  };
-  const ends = [repeat(look, 2000), repeat(draw, 1000)];
-  return () => ends.forEach((end) => end());
+  poll(signal, plots, 1000, async () => {
+    const fresh = await get("series", { since: points.at(-1)?.at ?? 0 }, signal);
+    points = [...points, ...fresh].slice(-KEPT);
+    update(plots, PLOTS.map(([title, lines, write, options]) => plot(title, lines, write, points, options)));
+  });
+  return [el("h1", {}, "Cluster"), head, members, plots];
 }
 
-/** Keeps the line in the page's head true while another view is shown. */
-export function followHealth() {
-  return repeat(async () => {
-    try {
-      showHealth(await get("overview"));
-    } catch {
-      showHealth(null);
-    }
-  }, 5000);
-}
+/**
+ * A learner has no vote, so one that was only just added is no loss. A member gets its name when it first starts.
+ * @param {Member} member
+ */
+const isAwaited = ({ state, name, is_learner: isLearner }) => !state && !name && isLearner;
 
-function showHealth(overview) {
-  const pill = document.querySelector("#health");
-  const [kind, text] = overview ? health(overview) : ["bad", "No answer"];
-  pill.className = `pill ${kind}`;
-  if (pill.textContent !== text) pill.textContent = text;
-}
-
-function health({ members, alarms }) {
-  const down = members.filter((member) => !member.state).length;
-  const hasLeader = members.some((member) => member.state?.leader);
-  if (!hasLeader) return ["bad", "No leader"];
+/**
+ * The class and the text of the line in the page's head.
+ * @param {Overview} overview
+ */
+export function health({ members, member: asked, alarms }) {
+  const started = members.filter((member) => !isAwaited(member));
+  const down = started.filter((member) => !member.state);
+  const troubled = started.filter((member) => member.state?.problems.length > 0);
+  const own = troubled.find((member) => member.id === asked);
+  if (!members.some((member) => member.state?.leader)) return ["bad", "No leader"];
   if (alarms.length > 0) return ["bad", `Alarm ${alarms[0].kind}`];
-  if (down > 0) return ["warn", `${down} of ${members.length} members down`];
+  if (own) return ["bad", `This member: ${own.state.problems[0]}`];
+  if (down.length > 0) return ["warn", `${down.length} of ${started.length} members down`];
+  if (troubled.length > 0) return ["warn", `${troubled[0].name || troubled[0].id}: ${troubled[0].state.problems[0]}`];
   return ["good", "Healthy"];
 }
 
@@ -97,13 +92,14 @@ function heading(overview) {
 
 function memberTable({ members, member: asked }) {
   const newest = Math.max(0, ...members.map((member) => member.state?.committed_index ?? 0));
-  const leader = members.find((member) => member.id === asked)?.state?.leader ?? members.find((member) => member.state)?.state.leader;
+  const leader = members.find((member) => member.id === asked)?.state?.leader || members.find((member) => member.state?.leader)?.state.leader;
   const role = (member) => (member.id === leader ? "Leader" : member.is_learner ? "Learner" : "Follower");
   const named = (member) => [member.name || "not started", el("span", { class: "sub mono id" }, member.id)];
   const rows = [...members].sort((a, b) => (a.name || a.id).localeCompare(b.name || b.id)).map((member) => {
     const { state } = member;
     if (!state) {
-      return [named(member), "–", [el("span", { class: "pill bad" }, "Down"), el("span", { class: "sub" }, member.error)],
+      const pill = isAwaited(member) ? el("span", { class: "pill plain" }, "Not started") : el("span", { class: "pill bad" }, "Down");
+      return [named(member), member.is_learner ? "Learner" : "–", [pill, el("span", { class: "sub" }, member.error)],
         "–", "–", "–", "–", "–", urls(member)];
     }
     const behind = newest - state.applied_index;

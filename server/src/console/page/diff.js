@@ -1,9 +1,11 @@
 // What changed from one list of lines to another.
 
 import { many } from "./bytes.js";
+import { el } from "./dom.js";
 
 const CELLS_MAX = 4_000_000;
 const CONTEXT = 3;
+const CLASSES = { "+": "added", "-": "removed", "…": "gap" };
 
 /** Pairs of a mark (" ", "+", "-") and a line. */
 export function diff(before, after) {
@@ -43,7 +45,7 @@ function common(old, fresh) {
 }
 
 /** Without the lines that are far from any change. */
-export function shortened(rows) {
+function shortened(rows) {
   const isNear = rows.map(() => false);
   rows.forEach(([mark], i) => {
     if (mark !== " ") isNear.fill(true, Math.max(0, i - CONTEXT), i + CONTEXT + 1);
@@ -64,4 +66,19 @@ export function shortened(rows) {
   });
   gap();
   return kept;
+}
+
+/**
+ * The changes as an element. A run of lines with the same mark is one node, since a large value has 100,000 lines.
+ * @param {string[]} before
+ * @param {string[]} after
+ */
+export function changedLines(before, after) {
+  const runs = [];
+  for (const [mark, line] of shortened(diff(before, after))) {
+    if (runs.at(-1)?.mark !== mark) runs.push({ mark, lines: [] });
+    runs.at(-1).lines.push(`${mark} ${line}`);
+  }
+  return el("pre", { class: "diff", tabindex: "0", "aria-label": "Changes" },
+    runs.map(({ mark, lines }) => el("span", { class: CLASSES[mark] }, lines.join("\n"))));
 }

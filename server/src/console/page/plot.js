@@ -4,7 +4,9 @@ import { el, svg } from "./dom.js";
 
 // What was not longer ago is what a plot says of now.
 const NOW_MS = 10_000;
-const [WIDTH, HEIGHT, LEFT, BOTTOM, TOP] = [400, 130, 46, 16, 6];
+const [WIDTH, HEIGHT, BOTTOM, TOP] = [400, 130, 18, 8];
+/** The room for one character of a label. It is that of a wide font. */
+const CHARACTER_WIDTH = 7.5;
 
 /** The smallest of 1, 2, 5 times a power of ten (or of two, for bytes) that is not below. */
 function nice(max, base) {
@@ -14,8 +16,8 @@ function nice(max, base) {
   return [1, 2, 5, 10].map((step) => step * power).find((step) => step >= max * 0.999);
 }
 
-function line(points, field, from, to, max) {
-  const x = (at) => LEFT + ((at - from) / (to - from)) * (WIDTH - LEFT);
+function line(points, field, from, to, max, left) {
+  const x = (at) => left + ((at - from) / (to - from)) * (WIDTH - left);
   const y = (value) => TOP + (1 - value / max) * (HEIGHT - TOP - BOTTOM);
   let path = "";
   let isDrawn = false;
@@ -43,17 +45,19 @@ export function plot(title, lines, write, points, { base = 10 } = {}) {
   const max = nice(highest, base);
   const last = (field) => seen.findLast((point) => point[field] !== null && point.at > to - NOW_MS)?.[field];
   const said = lines.map(([field, name]) => `${name}: ${last(field) === undefined ? "none" : write(last(field))}`).join(", ");
+  const levels = [0, 0.5, 1];
+  const left = 8 + CHARACTER_WIDTH * Math.max(...levels.map((share) => write(max * share).length));
   const level = (share) => TOP + (1 - share) * (HEIGHT - TOP - BOTTOM);
   return el("section", { class: "card plot" },
     el("h2", {}, title),
     svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": `${title}, last ${minutes} min. Now ${said}` },
-      [0, 0.5, 1].map((share) => [
-        svg("line", { class: "grid", x1: LEFT, x2: WIDTH, y1: level(share), y2: level(share) }),
-        svg("text", { x: LEFT - 5, y: level(share) + 4, "text-anchor": "end" }, write(max * share)),
+      levels.map((share) => [
+        svg("line", { class: "grid", x1: left, x2: WIDTH, y1: level(share), y2: level(share) }),
+        svg("text", { x: left - 5, y: level(share) + 4, "text-anchor": "end" }, write(max * share)),
       ]),
-      svg("text", { x: LEFT, y: HEIGHT - 2 }, `−${minutes} min`),
-      svg("text", { x: WIDTH, y: HEIGHT - 2, "text-anchor": "end" }, "now"),
-      lines.map(([field], i) => svg("path", { class: i === 0 ? "stroke-a" : "stroke-b", d: line(seen, field, from, to, max) }))),
+      svg("text", { x: left, y: HEIGHT - 4 }, `−${minutes} min`),
+      svg("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, "now"),
+      lines.map(([field], i) => svg("path", { class: i === 0 ? "stroke-a" : "stroke-b", d: line(seen, field, from, to, max, left) }))),
     el("p", { class: "legend" }, lines.map(([field, name], i) => el("span", {},
       el("span", { class: `swatch ${i === 0 ? "a" : "b"}` }), `${name} `,
       el("b", {}, last(field) === undefined ? "–" : write(last(field)))))));

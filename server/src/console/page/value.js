@@ -32,7 +32,7 @@ export function readable(bytes) {
   return { kind: "Text", facts: [], lines: text.split("\n").map((line) => shownLine(line)) };
 }
 
-const shownLine = (line) => line.split("\t").map((part) => shown(new TextEncoder().encode(part)).replaceAll("\\\\", "\\")).join("    ");
+const shownLine = (line) => line.split("\t").map((part) => shown(new TextEncoder().encode(part)).replaceAll("\\\\", "\\")).join("\t");
 
 function namedFacts(object) {
   const { apiVersion, kind, metadata } = object ?? {};
@@ -48,7 +48,7 @@ function indented(text) {
     lines.push(line);
     line = "  ".repeat(depth);
   };
-  for (const [token] of text.matchAll(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
+  for (const [token] of text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
     if (token === "{" || token === "[") {
       line += token;
       depth += 1;

@@ -1,44 +1,91 @@
 // Changes as they happen.
 
-import { stream } from "./api.js";
-import { count, fromBase64, many, prefixEnd, toBase64 } from "./bytes.js";
+import { Refused, refused, stream } from "./api.js";
+import { count, fromBase64, many } from "./bytes.js";
 import { el, notice } from "./dom.js";
-import { link, prefixForm } from "./keys.js";
+import { failure, pause } from "./live.js";
+import { asRequested, failureWithChoices, link, prefixForm } from "./range.js";
+import { update } from "./update.js";
 import { readable } from "./value.js";
 
 const SHOWN_MAX = 200;
 const LINES_MAX = 6;
+const RETRY_PAUSE_MS = 1000;
 
-export function watch(part, prefix, refused) {
+/** @param {import("./app.js").View} view */
+export function watch({ range, signal: left, overview }) {
   const stop = new AbortController();
+  const signal = AbortSignal.any([left, stop.signal]);
   const state = el("p", { class: "soft", role: "status" }, "Connecting…");
   const problem = el("div");
-  const events = el("ul", { class: "events" });
+  const gap = el("div");
+  const list = el("ul", { class: "events" });
   const button = el("button", { class: "quiet", onclick: () => stop.abort() }, "Stop");
-  part.append(el("h1", {}, "Watch"), prefixForm("watch", prefix), problem, el("div", { class: "choices" }, button), state,
-    el("section", { class: "card", "aria-label": "Events, newest first" }, events));
-  follow(prefix, stop.signal, state, events).catch((error) => {
-    if (error.name !== "AbortError") refused(error, problem);
-  }).finally(() => {
-    state.textContent = `${state.textContent} Stopped.`;
-    button.disabled = true;
-  });
-  return () => stop.abort();
-}
-
-async function follow(prefix, signal, state, list) {
   let seen = 0;
-  const key = prefix.length > 0 ? prefix : Uint8Array.of(0);
-  const create = { create_request: { key: toBase64(key), range_end: toBase64(prefixEnd(prefix)) } };
-  await stream("watch", create, (answer) => {
-    if (answer.canceled) throw new Error(answer.cancel_reason || "The watch was cancelled.");
-    const events = answer.events ?? [];
+  /** The revision at which the next stream begins. Zero stands for the present. */
+  let next = 0;
+  let connection = new AbortController();
+
+  /** @param {string} activity */
+  function showState(activity) {
+    const events = seen === 0 ? "Nothing has changed yet." : `${many(seen, "event")}.`;
+    update(state, `${activity} ${events}${seen > SHOWN_MAX ? ` The newest ${SHOWN_MAX} are shown.` : ""}`);
+  }
+
+  /**
+   * @param {number} revision
+   * @param {string} reason
+   */
+  function skipTo(revision, reason) {
+    next = revision;
+    update(gap, notice("warn", `Changes before revision ${count(revision)} may be missing: ${reason}.`));
+    connection.abort();
+  }
+
+  function receive({ header, created, canceled, cancel_reason: reason, compact_revision: compacted, events = [] }) {
+    if (Number(compacted) > 0) return skipTo(Number(compacted), "they were compacted while the watch was interrupted");
+    if (canceled) throw refused(reason || "The watch was cancelled.");
+    const present = Number(header.revision);
+    if (created && present + 1 < next) return skipTo(present + 1, "the member has gone back to an earlier revision");
+    if (events.length > 0) next = Number(events.at(-1).kv.mod_revision) + 1;
+    next ||= present + 1;
     seen += events.length;
     list.prepend(...events.slice(-SHOWN_MAX).reverse().map(shownEvent));
     while (list.children.length > SHOWN_MAX) list.lastChild.remove();
-    state.textContent = seen === 0 ? "Watching. Nothing has changed yet." : `${many(seen, "event")}.`;
-  }, signal);
-  list.prepend(notice("warn", "The server has ended the watch."));
+    update(problem);
+    showState("Watching.");
+  }
+
+  async function follow() {
+    while (!signal.aborted) {
+      connection = new AbortController();
+      const either = AbortSignal.any([signal, connection.signal]);
+      const create = { create_request: { ...asRequested(range), start_revision: next } };
+      const error = await stream("watch", create, either, receive).catch((error) => error);
+      if (either.aborted) continue;
+      if (error instanceof Refused && error.message.includes("permission denied")) {
+        update(problem, await failureWithChoices(error, "watch", signal));
+        break;
+      }
+      connection.abort();
+      update(problem, error && failure(error));
+      showState("Reconnecting…");
+      await pause(RETRY_PAUSE_MS);
+    }
+    stop.abort();
+    showState("Stopped.");
+    button.disabled = true;
+  }
+
+  // As in etcd, a watch is authorized only when it is created.
+  let authRevision = overview().auth_revision;
+  addEventListener("overview", () => {
+    if (authRevision !== overview().auth_revision) connection.abort();
+    authRevision = overview().auth_revision;
+  }, { signal });
+  follow();
+  return [el("h1", {}, "Watch"), prefixForm("watch", range), problem, gap, el("div", { class: "choices" }, button), state,
+    el("section", { class: "card", "aria-label": "Events, newest first" }, list)];
 }
 
 function shownEvent({ type = "PUT", kv }) {

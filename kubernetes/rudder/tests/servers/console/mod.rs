@@ -1,4 +1,4 @@
-//! `rudder console`, in Chromium.
+//! `rudder console`, in a browser.
 //!
 //! `PINTLE_REWRITE=1` takes the screenshots in `docs/rudder/console` again. `RUDDER_TEST_CONSOLE_PODS=10000` measures
 //! the page with that many pods.
@@ -7,6 +7,9 @@
 #[path = "../../../../../server/tests/browser/mod.rs"]
 mod browser;
 mod command;
+mod current;
+mod history;
+mod place;
 mod shop;
 
 use std::{env, fs, path::Path, time::Instant};
@@ -17,7 +20,7 @@ use serde_json::{Value, json};
 use testkit::{Lab, Machine, eventually, until};
 
 use self::{
-    browser::Page,
+    browser::{Key, Page},
     command::Console,
     shop::{MARKUP, PASSWORD},
 };
@@ -51,19 +54,39 @@ pub async fn the_console_shows_a_cluster_within_the_users_permissions(lab: Lab) 
     many_pods_are_paged(&mut page, &server).await;
 }
 
+pub async fn the_console_stays_current_and_keeps_its_place(lab: Lab) {
+    let [server] = lab.servers("").await;
+    let client = server.client();
+    shop::create(&client, &NAMESPACES, json!({"metadata": {"name": "shop"}})).await;
+    shop::add_waiting_pods(&client, 60).await;
+    let console = Console::start(&mut Console::command(&server, None));
+    let mut page = Page::open(&console.link).await;
+    page.wait_for_text("Problems").await;
+
+    history::a_removal_is_not_blamed_on_the_previous_writer(&mut page, &server).await;
+    history::a_busy_status_displaces_no_change(&mut page, &server).await;
+    history::an_open_history_follows_the_object(&mut page, &server).await;
+    history::a_deleted_object_has_its_last_version(&mut page, &server).await;
+    current::label_selectors_are_understood(&mut page).await;
+    current::search_results_follow_the_status(&mut page, &server).await;
+    current::events_are_those_of_the_present_object(&mut page, &server).await;
+    current::nothing_stays_below_an_error(&mut page, &server).await;
+    place::the_page_of_a_table_is_kept(&mut page).await;
+    place::the_namespace_is_kept(&mut page).await;
+    place::the_container_is_kept(&mut page, &server).await;
+    place::a_log_is_followed_while_text_is_selected(&mut page, &server).await;
+    current::a_hung_api_server_is_reported_until_it_returns(&mut page, &server).await;
+    // Chromium also logs error responses.
+    page.complaints.retain(|complaint| !complaint.contains("responded with a status"));
+    assert_eq!(page.complaints, [""; 0]);
+
+    history::the_backups_have_a_deleted_object(&mut page, &server).await;
+    current::no_check_is_not_no_problem(&mut page, &server).await;
+}
+
 async fn visit(page: &mut Page, address: &str) {
     // The old view is removed, so that nothing of it satisfies a wait.
     page.evaluate(&format!("document.querySelector('main').replaceChildren(); location.hash = '#/{address}'")).await;
-}
-
-async fn click(page: &mut Page, text: &str) {
-    let target = format!("[...document.querySelectorAll('a, button')].find((it) => it.innerText === {})", json!(text));
-    page.wait_for(&target).await;
-    page.evaluate(&format!("{target}.click()")).await;
-}
-
-async fn text(page: &mut Page) -> String {
-    page.evaluate("document.body.innerText").await.as_str().unwrap().to_owned()
 }
 
 async fn screenshot(page: &mut Page, name: &str) {
@@ -76,7 +99,9 @@ async fn screenshot(page: &mut Page, name: &str) {
 async fn only_the_link_gives_access(server: &Machine, console: &Console) {
     let own = "Host: localhost";
     let bearer = format!("Authorization: Bearer {}", console.token);
-    for path in ["session", "overview", "usage", "list", "search", "object", "explanation", "logs", "history"] {
+    for path in
+        ["heartbeat", "session", "overview", "usage", "list", "search", "object", "explanation", "logs", "history"]
+    {
         assert_eq!(console.send(&format!("GET /api/{path}"), &[own]).await.0, 401, "{path}");
     }
     assert_eq!(console.send("GET /api/session", &["Host: example.com", &bearer]).await.0, 403);
@@ -131,12 +156,12 @@ async fn problems_are_explained(page: &mut Page, console: &Console, client: &Cli
     visit(page, &format!("object?kind=Pod&namespace=shop&name={}", pod.name())).await;
     page.wait_for_text(pod.text("/spec/containers/0/image")).await;
     visit(page, "cluster").await;
-    click(page, "Deployment/reports").await;
+    page.click("Deployment/reports").await;
     page.wait_for("/memory/.test(document.querySelector('.finding')?.innerText)").await;
     page.wait_for_text("ScalingReplicaSet").await;
     visit(page, "events?unhealthy=true").await;
     page.wait_for_text("FailedScheduling").await;
-    assert!(!text(page).await.contains("ScalingReplicaSet"));
+    assert!(!page.text().await.contains("ScalingReplicaSet"));
     pod.name().to_owned()
 }
 
@@ -173,10 +198,10 @@ async fn users_text_stays_text(page: &mut Page, client: &Client, pod: &str) {
     let metadata = json!({"name": MARKUP, "labels": {"tier": "test"}, "annotations": {"note": "a\u{202e}b"}});
     shop::create(client, &ROLES, json!({"metadata": metadata})).await;
     visit(page, "objects?kinds=Role.rbac.authorization.k8s.io&search=tier=test").await;
-    click(page, MARKUP).await;
-    click(page, "YAML").await;
+    page.click(MARKUP).await;
+    page.click("YAML").await;
     page.wait_for("document.querySelector('pre')?.innerText.includes('kind: Role')").await;
-    assert!(!text(page).await.contains('\u{202e}'));
+    assert!(!page.text().await.contains('\u{202e}'));
     assert_eq!(page.evaluate("document.querySelectorAll('main img').length").await, 0);
 }
 
@@ -199,7 +224,7 @@ async fn objects_of_any_kind_are_found(page: &mut Page, console: &Console) {
     page.write(MARKUP).await;
     page.wait_for(&format!("document.querySelector('.results a')?.innerText === {}", json!(MARKUP))).await;
     assert_eq!(page.evaluate("document.querySelectorAll('main img').length").await, 0);
-    page.press("Enter").await;
+    page.press(Key::Enter).await;
     page.wait_for_text("tier=test").await;
 }
 
@@ -234,8 +259,8 @@ async fn secrets_and_backups_need_their_flags(page: &mut Page, server: &Machine,
     page.wait_for_text("Problems").await;
     visit(page, &format!("object?{SECRET}&tab=history")).await;
     page.wait_for_text("+   password: (hidden, changed)").await;
-    assert!(!text(page).await.contains(PASSWORD));
-    click(page, "Show the values").await;
+    assert!(!page.text().await.contains(PASSWORD));
+    page.click("Show the values").await;
     page.wait_for_text(&format!("-   password: {PASSWORD}\n+   password: bmV3")).await;
 }
 
@@ -281,12 +306,12 @@ async fn many_pods_are_paged(page: &mut Page, server: &Machine) {
     let mut measure = |what: &str| println!("{what}: {:.2?}", std::mem::replace(&mut began, Instant::now()).elapsed());
 
     page.go(&console.link).await;
-    until("the overview is shown", async || text(page).await.contains("Deployment/reports")).await;
+    until("the overview is shown", async || page.text().await.contains("Deployment/reports")).await;
     measure("first overview");
     visit(page, "pods").await;
     page.wait_for(&format!("{ROWS} === 50")).await;
     measure("table of pods");
-    click(page, "Next").await;
+    page.click("Next").await;
     page.wait_for_text(&format!("page 2 of {}", (count + 5).div_ceil(50))).await;
     measure("next page");
     let last = format!("waiting-{:05}", count - 1);

@@ -59,14 +59,19 @@ pub async fn add_waiting_pods(client: &Client, count: usize) {
 
 /// The token of a service account that has the role `view` in `shop`, by the binding `viewer`.
 pub async fn viewer_token(client: &Client) -> String {
-    create(client, &SERVICE_ACCOUNTS, json!({"metadata": {"name": "viewer"}})).await;
     let binding = json!({
         "metadata": {"name": "viewer"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
         "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "viewer"}],
     });
     create(client, &ROLE_BINDINGS, binding).await;
+    token(client, "viewer").await
+}
+
+/// The token of a new service account.
+pub async fn token(client: &Client, name: &str) -> String {
+    create(client, &SERVICE_ACCOUNTS, json!({"metadata": {"name": name}})).await;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let issued = client.create_subresource(&SERVICE_ACCOUNTS, "shop", "viewer", "token", &request).await.unwrap();
+    let issued = client.create_subresource(&SERVICE_ACCOUNTS, "shop", name, "token", &request).await.unwrap();
     issued.text("/status/token").to_owned()
 }
