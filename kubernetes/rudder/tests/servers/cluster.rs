@@ -1,6 +1,6 @@
 //! A whole cluster on a test machine: a Deployment serves HTTP, also after the cluster is killed and restarted.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, process::Command};
 
 use api_client::{
     Client, DeleteOptions, Selection,
@@ -66,6 +66,13 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     assert_eq!(client.get(&PODS, "default", "gated").await.unwrap().text("/spec/nodeName"), "");
     client.delete(&PODS, "default", "gated", &DeleteOptions::default()).await.unwrap();
 
+    // The containerd of the killed server is restarted like the present server's own. The rest of the test needs it.
+    let orphans = processes_named("containerd");
+    assert_eq!(orphans.len(), 1);
+    assert!(Command::new("sh").args(["-c", &format!("kill -KILL {}", orphans[0])]).status().unwrap().success());
+    let is_replaced = async || processes_named("containerd").iter().any(|pid| !orphans.contains(pid));
+    testkit::until("containerd is restarted", is_replaced).await;
+
     // Deleting a Deployment deletes its pods.
     client.delete(&DEPLOYMENTS, "default", "web", &DeleteOptions::default()).await.unwrap();
     let selection = Selection::all().namespace("default").labels("app=web");
@@ -91,12 +98,16 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     rudder.stop();
 }
 
-/// The nice values of the threads of all processes with this name.
-fn nice_values_of(program: &str) -> BTreeSet<i32> {
+fn processes_named(program: &str) -> Vec<String> {
     let processes = fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let is_named =
         |pid: &String| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == program);
-    processes.filter(is_named).flat_map(|pid| nice_values(&pid)).collect()
+    processes.filter(is_named).collect()
+}
+
+/// The nice values of the threads of all processes with this name.
+fn nice_values_of(program: &str) -> BTreeSet<i32> {
+    processes_named(program).iter().flat_map(|pid| nice_values(pid)).collect()
 }
 
 fn nice_values(pid: &str) -> Vec<i32> {

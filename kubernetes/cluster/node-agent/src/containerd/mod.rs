@@ -1,7 +1,9 @@
 //! The container runtime: the system's containerd, started if it does not run.
 
+mod environment;
 pub mod hosts;
 pub mod oom_scores;
+mod orphan;
 pub(crate) mod pause_image;
 pub(crate) mod proxy;
 
@@ -25,21 +27,30 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::orphan::Orphan;
+
 /// How long containerd may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The start of the name of the socket on which containerd reports to Rudder.
+const NOTIFY_PREFIX: &str = "rudder-containerd-";
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Keeps a containerd running until `stop`, unless it runs already or systemd can start it. Containers outlive it.
+/// Keeps a containerd running until `stop`, unless someone else runs it or systemd can start it. Containers outlive it.
 /// `no_proxy` replaces `NO_PROXY` for a containerd that is started here.
 pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Result<()> {
     // A containerd of our own would compete with systemd's for the socket whenever that one restarts.
     if UnixStream::connect(CONTAINERD_SOCKET).await.is_ok() || unit::start_containerd().await? {
         tracing::info!(socket = CONTAINERD_SOCKET, "using the running containerd");
-        if let Ok(socket) = UnixStream::connect(CONTAINERD_SOCKET).await {
-            proxy::warn_if_unused(&socket);
+        let Ok(socket) = UnixStream::connect(CONTAINERD_SOCKET).await else { return Ok(()) };
+        proxy::warn_if_unused(&socket);
+        let Some(orphan) = Orphan::behind(&socket)? else { return Ok(()) };
+        drop(socket);
+        match stop.run_until_cancelled(orphan.ended()).await {
+            Some(ended) => ended?,
+            None => return orphan.terminate().await,
         }
-        return Ok(());
+        tracing::error!("containerd has exited; restarting it");
     }
     let mut backoff = Backoff::new(2 * BACKOFF_MIN, BACKOFF_MAX);
     let tracker = Tracker::new("container runtime");
@@ -80,7 +91,7 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
 /// Starts containerd in its own process group, so that Ctrl-C in the terminal does not reach it. Returns the socket on
 /// which it reports readiness.
 fn start(no_proxy: Option<&str>) -> io::Result<(Child, UnixDatagram)> {
-    let name = format!("rudder-containerd-{}", std::process::id());
+    let name = format!("{NOTIFY_PREFIX}{}", std::process::id());
     let ready = StdDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
     ready.set_nonblocking(true)?;
     let mut containerd = Command::new("containerd");

@@ -1,9 +1,11 @@
 //! The HTTP proxy of image pulls. containerd makes them, so its environment decides whether they use one.
 
-use std::{env, fs};
+use std::env;
 
 use cluster_config::ranges::Ranges;
 use tokio::net::UnixStream;
+
+use super::environment::Environment;
 
 const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
 /// Go reads the first of these that is not empty.
@@ -18,8 +20,7 @@ pub(crate) fn exemptions(ranges: &Ranges) -> Option<String> {
 /// Warns if Rudder has a proxy and the containerd at the other end of `socket` has none. A proxy's URL may have a
 /// password, so it is not logged.
 pub(super) fn warn_if_unused(socket: &UnixStream) {
-    let environment = || fs::read(format!("/proc/{}/environ", socket.peer_cred().ok()?.pid()?)).ok();
-    if has_proxy(own_variable) && environment().is_some_and(|block| !has_proxy(|name| variable_in(&block, name))) {
+    if has_proxy(own_variable) && Environment::of_peer(socket).is_some_and(|peer| !has_proxy(|name| peer.get(name))) {
         tracing::warn!(
             "image pulls do not use the HTTP proxy: containerd was started without HTTPS_PROXY or HTTP_PROXY. \
              See \"Pulling through an HTTP proxy\" in configuration.md"
@@ -29,12 +30,6 @@ pub(super) fn warn_if_unused(socket: &UnixStream) {
 
 fn own_variable(name: &str) -> Option<String> {
     env::var(name).ok()
-}
-
-/// Reads a variable from the content of `/proc/PID/environ`.
-fn variable_in(block: &[u8], name: &str) -> Option<String> {
-    let block = String::from_utf8_lossy(block);
-    block.split('\0').find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
 }
 
 fn has_proxy(variable: impl Fn(&str) -> Option<String>) -> bool {
@@ -72,7 +67,7 @@ mod tests {
             ("HTTP_PROXY=p\0no_proxy=b\0NO_PROXY=a\0", Some(format!("a,{cluster}"))),
             ("HTTP_PROXY=p\0no_proxy=b\0NO_PROXY=\0", Some(format!("b,{cluster}"))),
         ] {
-            assert_eq!(with_cluster(|name| variable_in(block.as_bytes(), name), &ranges), expected, "{block:?}");
+            assert_eq!(with_cluster(|name| Environment(block.into()).get(name), &ranges), expected, "{block:?}");
         }
     }
 }
