@@ -14,7 +14,7 @@ use crate::{
     Context,
     failure::{self, Failure},
     number,
-    print::{go::quote, json, print, print_line},
+    print::{json, print, print_line},
     progress,
 };
 
@@ -136,7 +136,7 @@ impl Diff {
             Change::Changed { new, .. } => ('~', Style::new().yellow(), new),
             Change::Deleted(kv) => ('-', Style::new().red(), kv),
         };
-        let key = String::from_utf8(kv.key.to_vec()).unwrap_or_else(|_| quote(&kv.key));
+        let key = value::printable(&kv.key);
         let heading = format!("{sign} {key} (revision {}, version {})", kv.mod_revision, kv.version);
         let mut text = styled(&heading, style) + "\n";
         if self.values {

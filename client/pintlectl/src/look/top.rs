@@ -18,15 +18,12 @@ use client::{
 use console::Term;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::is_json;
+use super::{is_json, value::printable};
 use crate::{
     Context,
     failure::{self, Failure},
     number,
-    print::{
-        go::{quote, size},
-        json, print, print_line,
-    },
+    print::{go::size, json, print, print_line},
     progress,
 };
 
@@ -245,14 +242,6 @@ impl Top {
         };
         let rows = json::list(table.sorted().into_iter().map(row));
         json::Object::new().field("revision", revision.to_string()).field("prefixes", rows).end()
-    }
-}
-
-/// Text as it is, anything else between quotes.
-fn printable(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_string(),
-        _ => quote(bytes),
     }
 }
 

@@ -35,16 +35,24 @@ pub fn readable(value: &[u8]) -> String {
     if let Some(object) = value.strip_prefix(KUBERNETES).and_then(kubernetes) {
         return object;
     }
-    match std::str::from_utf8(value) {
-        Ok(text) => match serde_json::from_str::<serde_json::Value>(text) {
-            Ok(json) if json.is_object() || json.is_array() => {
-                serde_json::to_string_pretty(&json).unwrap_or_else(|_| text.to_string())
-            }
-            _ if text.chars().all(|c| !c.is_control() || c == '\n' || c == '\t') => text.to_string(),
-            _ => quote(value),
-        },
-        Err(_) => quote(value),
+    let text = match serde_json::from_slice::<serde_json::Value>(value) {
+        Ok(json) if json.is_object() || json.is_array() => serde_json::to_string_pretty(&json).ok(),
+        _ => String::from_utf8(value.to_vec()).ok(),
+    };
+    // JSON escapes only the control characters of ASCII, and a terminal also obeys those above it.
+    text.filter(|text| is_plain(text)).unwrap_or_else(|| quote(value))
+}
+
+/// A name as it is, or between quotes if it is not one line of text.
+pub fn printable(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.chars().any(char::is_control) => text.to_string(),
+        _ => quote(bytes),
     }
+}
+
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| !c.is_control() || c == '\n' || c == '\t')
 }
 
 /// A value that is JSON, as it is.
@@ -113,7 +121,7 @@ fn text_of<'a>(fields: &[(u64, Field<'a>)], number: u64) -> Option<&'a [u8]> {
 fn kubernetes(envelope: &[u8]) -> Option<String> {
     let envelope = fields(envelope)?;
     let kind = fields(text_of(&envelope, 1)?)?;
-    let name = |number| String::from_utf8_lossy(text_of(&kind, number).unwrap_or_default()).into_owned();
+    let name = |number| printable(text_of(&kind, number).unwrap_or_default());
     let mut out = format!("apiVersion: {}\nkind: {}\n", name(1), name(2));
     let object = text_of(&envelope, 2)?;
     fields(object)?;
@@ -143,10 +151,7 @@ fn write(out: &mut String, message: &[u8], names: &[(u64, &str)], depth: usize) 
 
 /// Bytes that are text rather than a message: both may hold, and then nearly always it is text.
 fn as_text(bytes: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    if !text.chars().all(|c| !c.is_control() || c == '\n' || c == '\t') {
-        return None;
-    }
+    let text = std::str::from_utf8(bytes).ok().filter(|text| is_plain(text))?;
     Some(if text.contains('\n') || text.is_empty() { quote(bytes) } else { text.to_string() })
 }
 
@@ -191,6 +196,18 @@ spec:
     1: \"nginx\\x01\"
 ";
         assert_eq!(readable(&value), expected);
+    }
+
+    #[test]
+    fn no_control_character_reaches_the_terminal() {
+        for control in ('\0'..='\u{9f}').filter(|c| c.is_control() && !['\n', '\t'].contains(c)) {
+            let text = format!("a{control}b");
+            let kind = message(&[(1, text.as_bytes()), (2, text.as_bytes())]);
+            let object = [KUBERNETES, &message(&[(1, &kind), (2, &kind)])].concat();
+            for value in [text.clone().into_bytes(), serde_json::to_vec(&[&text]).unwrap(), object] {
+                assert!(!readable(&value).contains(control), "{value:?}");
+            }
+        }
     }
 
     #[test]

@@ -120,6 +120,8 @@ revision 5 to 9: 1 added, 1 changed, 1 deleted, 1 as they were
     );
     assert_eq!(run(&["diff", "9", "9"]), "revision 9 to 9: 0 added, 0 changed, 0 deleted, 3 as they were\n");
     assert_eq!(output(&etcd, &["diff", "9", "5"]).status.code(), Some(128));
+    run(&["put", "\x1b[2J\n", "1"]);
+    assert!(run(&["diff", "9"]).starts_with("+ \"\\x1b[2J\\n\" (revision 10"));
     run(&["compaction", "7"]);
     let (code, error) = refusal(&output(&etcd, &["diff", "5"]));
     assert!(code == Some(1) && error.contains("compacted: revision 5"), "{error}");
