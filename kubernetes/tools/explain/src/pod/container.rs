@@ -26,7 +26,7 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
     let Some(container) = pod.spec.all_containers().find(|it| it.name == status.name) else { return Vec::new() };
     let name = &container.name;
     if let Some(waiting) = &status.state.waiting {
-        if let Some(finding) = image::finding(reader, pod, container, waiting, events).await {
+        if let Some(finding) = image::finding(reader, pod, container, status, events).await {
             return vec![finding];
         }
         if waiting.reason == "CreateContainerConfigError" {

@@ -2,12 +2,12 @@
 
 use api_types::{
     ApiObject,
-    core::{Container, ContainerStateWaiting, Node, Pod, PullPolicy, Secret, SecretType},
+    core::{Container, ContainerStatus, Event, Node, Pod, PullPolicy, Secret, SecretType},
 };
 
 use crate::{
     Finding, ObjectRef,
-    events::Events,
+    events::{self, Events},
     reader::{Lookup, Reader},
     text,
 };
@@ -44,12 +44,16 @@ pub async fn finding(
     reader: &mut Reader<'_>,
     pod: &Pod,
     container: &Container,
-    waiting: &ContainerStateWaiting,
+    status: &ContainerStatus,
     events: &Events,
 ) -> Option<Finding> {
     let image = &container.image;
+    let waiting = status.state.waiting.as_ref()?;
+    let logged = events.of_container(&container.name).find(|event| event.message.starts_with("Failed to pull image"));
     match waiting.reason.as_str() {
         "ErrImagePull" | "ImagePullBackOff" | "ImageInspectError" | "RegistryUnavailable" => {}
+        // A container that has run before, as before a reboot, shows this reason between two failed pulls.
+        "CrashLoopBackOff" if logged.is_some_and(|event| follows_last_run(event, status)) => {}
         "InvalidImageName" => {
             let next = "Correct it. The form is REGISTRY/NAME:TAG, and the name must be in lowercase.";
             let cause = format!("The image name {image} is not valid.");
@@ -62,7 +66,6 @@ pub async fn finding(
         _ => return None,
     }
     // During the backoff, the status of an older kubelet lacks the registry's answer.
-    let logged = events.of_container(&container.name).find(|event| event.message.starts_with("Failed to pull image"));
     let logged = logged.filter(|_| !waiting.message.contains(": "));
     let message = logged.map_or(&waiting.message, |event| &event.message);
     let message = message.split_once("ErrImagePull: ").map_or(message.as_str(), |(_, error)| error);
@@ -80,6 +83,10 @@ pub async fn finding(
     let elsewhere =
         format!("It is on {}. If it was imported, run `rudder image import` on {own}.", text::list(&holders));
     Some(finding.with((!holders.is_empty() && !holders.contains(&own)).then_some(elsewhere)))
+}
+
+fn follows_last_run(event: &Event, status: &ContainerStatus) -> bool {
+    status.last_state.terminated.as_ref().is_none_or(|run| events::last_seen(event) >= run.finished_at)
 }
 
 /// A Node lists only its largest images, so `false` proves nothing.
@@ -100,7 +107,7 @@ async fn failed_pull(reader: &mut Reader<'_>, pod: &Pod, image: &str, message: &
         Failure::RateLimit => ("the registry limits the rate of pulls", "Log in with a pull secret, or use a mirror."),
         Failure::Certificate => (
             "the node cannot verify the registry's TLS certificate",
-            "Add the registry's authority, or its http:// endpoint, to `registries` in the node's configuration file.",
+            "Add the registry's CA, or its http:// endpoint, to `registries` in the node's configuration file.",
         ),
         Failure::Unreachable => {
             ("the node cannot reach the registry", "Check the registry's name, and the node's DNS, proxy and firewall.")
@@ -153,7 +160,19 @@ async fn denied(reader: &mut Reader<'_>, pod: &Pod, image: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json as _;
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn a_failed_pull_explains_a_backoff_only_if_the_container_has_not_run_since() {
+        let status = json!({"lastState": {"terminated": {"finishedAt": "2026-01-01T00:05:00Z"}}});
+        let status = ContainerStatus::from_json(&status).unwrap();
+        let explains = |time| follows_last_run(&Event::from_json(&json!({"lastTimestamp": time})).unwrap(), &status);
+        assert!(explains("2026-01-01T00:05:10Z"));
+        assert!(!explains("2026-01-01T00:04:50Z"));
+    }
 
     #[test]
     fn the_runtimes_messages_are_classified() {
