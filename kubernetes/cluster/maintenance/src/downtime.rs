@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use api_types::{
     ApiObject as _,
     core::{Node, NodeConditionType, PersistentVolume, Pod},
+    meta::LabelSelector,
+    policy::PodDisruptionBudget,
     rules::{ParsedNodeSelector, RequiredNodeAffinity},
 };
+use local_volume::state::image;
 
 /// Whether a drain evicts the pod. One without a controller would be lost, so it stays, and starts again after the boot.
 pub(crate) fn is_evicted(pod: &Pod) -> bool {
@@ -28,7 +31,9 @@ pub fn of_node(name: &str, nodes: &[Node], pods: &[Pod], volumes: &[PersistentVo
         let required = volume.spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_deref());
         required.map(ParsedNodeSelector::lazy).is_some_and(|selector| !others.iter().any(|node| selector.matches(node)))
     };
-    let claims = volumes.iter().filter(is_only_here).filter_map(|volume| volume.spec.claim_ref.as_ref());
+    // A reboot waits until a replicated volume has a current copy elsewhere.
+    let single = volumes.iter().filter(|volume| !image(volume).is_some_and(|image| image.is_replicated));
+    let claims = single.filter(is_only_here).filter_map(|volume| volume.spec.claim_ref.as_ref());
     let local_claims = BTreeSet::from_iter(claims.map(|claim| (claim.namespace.as_str(), claim.name.as_str())));
     let elsewhere = pods.iter().filter(|pod| pod.spec.node_name != name && pod.is_ready());
     let spread = BTreeSet::from_iter(elsewhere.filter_map(|pod| Some(pod.controller()?.uid.as_str())));
@@ -52,6 +57,21 @@ pub fn of_node(name: &str, nodes: &[Node], pods: &[Pod], volumes: &[PersistentVo
     pods.iter().filter(|pod| pod.spec.node_name == name && !pod.is_terminal()).filter_map(describe).collect()
 }
 
+/// A line for each pod of this node that its disruption budget keeps from being evicted at present.
+pub fn held_on_node(name: &str, pods: &[Pod], budgets: &[PodDisruptionBudget]) -> BTreeSet<String> {
+    let holds = |budget: &PodDisruptionBudget, pod: &Pod| {
+        let selector = LabelSelector::to_selector_or_nothing(budget.spec.selector.as_deref());
+        budget.status.disruptions_allowed <= 0
+            && budget.namespace() == pod.namespace()
+            && selector.is_ok_and(|selector| pod.labels().matches(&selector))
+    };
+    let describe = |pod: &Pod| {
+        let budget = budgets.iter().find(|budget| holds(budget, pod))?.name();
+        Some(format!("the reboot waits while the budget {budget} keeps {}/{} there", pod.namespace(), pod.name()))
+    };
+    pods.iter().filter(|pod| pod.spec.node_name == name && is_evicted(pod)).filter_map(describe).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use api_types::Json as _;
@@ -65,6 +85,21 @@ mod tests {
         let metadata = json!({"namespace": "shop", "name": name, "ownerReferences": owners});
         Pod::from_json(&json!({"metadata": metadata, "spec": {"nodeName": node, "volumes": volumes}, "status": status}))
             .unwrap()
+    }
+
+    #[test]
+    fn a_budget_without_room_is_named() {
+        let pods = [pod("web", "a", Some("ReplicaSet"), &json!([])), pod("bare", "a", None, &json!([]))];
+        let held = |node: &str, namespace: &str, allowed: i32| {
+            let metadata = json!({"namespace": namespace, "name": "all"});
+            let status = json!({"disruptionsAllowed": allowed});
+            let budget = json!({"metadata": metadata, "spec": {"selector": {}}, "status": status});
+            Vec::from_iter(held_on_node(node, &pods, &[PodDisruptionBudget::from_json(&budget).unwrap()]))
+        };
+        assert_eq!(held("a", "shop", 0), ["the reboot waits while the budget all keeps shop/web there"]);
+        assert!(held("a", "shop", 1).is_empty());
+        assert!(held("a", "other", 0).is_empty());
+        assert!(held("b", "shop", 0).is_empty());
     }
 
     #[test]
@@ -93,6 +128,10 @@ mod tests {
         ];
         assert_eq!(Vec::from_iter(of_node("a", &[node("a"), node("b")], &pods, &volumes)), expected);
         assert!(of_node("a", &[node("a")], &pods, &volumes).iter().any(|line| line.ends_with("can take it")));
+        let metadata = json!({"annotations": {"pv.kubernetes.io/provisioned-by": "rudder.io/replicated"}});
+        let degraded = [PersistentVolume::from_json(&json!({"metadata": metadata, "spec": spec})).unwrap()];
+        let lines = of_node("a", &[node("a"), node("b")], &pods, &degraded);
+        assert!(lines.iter().any(|line| line.starts_with("shop/db is down while it moves")), "{lines:?}");
         assert_eq!(pods.each_ref().map(is_evicted), [true, true, false, false, true, true]);
     }
 }

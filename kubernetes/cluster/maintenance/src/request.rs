@@ -127,7 +127,8 @@ pub fn upgrade(machines: &[Machine], names: &[&Name], batch_size: usize, origin:
 
 /// An `X.0` may follow any release of the major version before it. Its own start refuses one that is too old.
 fn are_neighbours(one: &Version, other: &Version) -> bool {
-    let (older, newer) = (one.min(other), one.max(other));
+    let older = one.min(other);
+    let newer = one.max(other);
     if older.major == newer.major {
         newer.minor - older.minor <= 1
     } else {

@@ -95,9 +95,28 @@ impl Source {
         let list = path.with_file_name(CHECKSUMS);
         let listed = if list.try_exists()? { host::text::read(&list).context(CHECKSUMS)? } else { String::new() };
         let mut lines = listed.lines().filter_map(|line| line.split_once(char::is_whitespace));
-        let line = lines.find(|(_, name)| name.trim().trim_start_matches('*') == file_name);
+        // The list has each name as sha256sum was given it, such as `./NAME`.
+        let line = lines.find(|(_, name)| name.trim().rsplit(['*', '/', '\\']).next() == Some(&file_name));
         let sha256 = line.map(|(sum, _)| sum.to_ascii_lowercase());
         Ok(Self { name: Name::parse(&file_name)?, place: Place::File(path.to_owned()), sha256 })
+    }
+
+    /// Checks a file against its listed checksum, without a copy. A URL is not fetched for that.
+    pub async fn verify(&self) -> anyhow::Result<()> {
+        let Place::File(path) = &self.place else { return Ok(()) };
+        let mut content = chunks(fs::File::open(path).await?);
+        let mut hash = Sha256::new();
+        while let Some(chunk) = content.try_next().await? {
+            hash.update(&chunk);
+        }
+        self.check_sum(&hex::encode(hash.finalize()))
+    }
+
+    fn check_sum(&self, sha256: &str) -> anyhow::Result<()> {
+        match &self.sha256 {
+            Some(expected) if expected != sha256 => bail!("its checksum is {sha256}, and not {expected}"),
+            _ => Ok(()),
+        }
     }
 
     /// Copies the package to where this server offers it.
@@ -113,9 +132,7 @@ impl Source {
                 save(chunks_of_body(response.into_body()), &new, u64::MAX).await?
             }
         };
-        if let Some(expected) = self.sha256.as_ref().filter(|expected| **expected != sha256) {
-            bail!("its checksum is {sha256}, and not {expected}");
-        }
+        self.check_sum(&sha256)?;
         fs::rename(&new, directory.join(offered_name(key, &sha256))).await?;
         atomic_file::sync_directory(directory)?;
         Ok(Package { format: self.name.format, architecture: self.name.architecture.into(), sha256, bytes })
@@ -268,10 +285,13 @@ mod tests {
             (format!("{sum}  {DEB}\n"), true),
             (format!("\u{feff}{} *{DEB}\r\n", sum.to_uppercase()), true),
             (format!("\u{feff}{} *{DEB}\r\n", "0".repeat(64)), false),
+            (format!("{}  ./{DEB}\n", "0".repeat(64)), false),
+            (format!("{} *.\\{DEB}\r\n", "0".repeat(64)), false),
         ];
         for (number, (list, matches)) in lists.into_iter().enumerate() {
             std::fs::write(root.path().join(CHECKSUMS), list).unwrap();
             let sources = Source::parse(root.path().to_str().unwrap()).unwrap();
+            assert_eq!(sources[0].verify().await.is_ok(), matches);
             let mut spec = Spec { id: format!("0{number}"), upgrade: Some(Upgrade::default()), ..Spec::default() };
             assert_eq!(stage(&data_dir, &mut spec, &Vec::from_iter(&sources)).await.is_ok(), matches);
             let staged = Vec::from_iter(spec.upgrade.unwrap().packages.into_iter().map(|package| package.sha256));

@@ -7,7 +7,10 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::{Client, Selection};
-use api_types::core::{Node, PersistentVolume, Pod};
+use api_types::{
+    core::{Node, PersistentVolume, Pod},
+    policy::PodDisruptionBudget,
+};
 use clap::Args;
 use cluster_config::{
     data_dir::DataDir,
@@ -162,7 +165,7 @@ pub async fn upgrade(options: UpgradeOptions, stop: CancellationToken) -> anyhow
     let report = checks.read(REQUEST_TIMEOUT).await?;
     if report.result > Severity::Ok {
         print!("{}", diagnostics::status::render(&report));
-        ensure!(force, "the cluster has problems. Cure them first, or go on with --force");
+        ensure!(force, "the cluster has problems. Fix them first, or go on with --force");
     }
     let (machines, absent): (Vec<_>, Vec<_>) = cluster.machines.iter().cloned().partition(|it| it.is_ready || !force);
     let mut spec = request::upgrade(&machines, &names, batch.into(), &cluster.data_dir.node_name(None)?)?;
@@ -172,13 +175,16 @@ pub async fn upgrade(options: UpgradeOptions, stop: CancellationToken) -> anyhow
     for machine in absent {
         println!("WARNING: {} is not ready, and is left out. Run this again when it is back.", machine.name);
     }
+    let used = machines.iter().map(|machine| machine.choose(&names)).collect::<anyhow::Result<BTreeSet<_>>>()?;
+    let used = Vec::from_iter(used.into_iter().map(|index| &sources[index]));
     if common.dry_run {
+        for source in used {
+            source.verify().await.with_context(|| source.to_string())?;
+        }
         return Ok(());
     } else if !common.yes {
         confirm::ask("Each machine restarts Rudder twice.", &stop).await?;
     }
-    let used = machines.iter().map(|machine| machine.choose(&names)).collect::<anyhow::Result<BTreeSet<_>>>()?;
-    let used = Vec::from_iter(used.into_iter().map(|index| &sources[index]));
     let begin = async {
         let _copying = progress::Step::begin("Copying the packages to this server");
         let staged = stop.run_until_cancelled(transfer::stage(&cluster.data_dir, &mut spec, &used)).await;
@@ -213,8 +219,10 @@ pub async fn reboot(options: RebootOptions, stop: CancellationToken) -> anyhow::
     cluster.print_plan(&spec, "a server reboots")?;
     let pods = cluster.client.api::<Pod>().list(&Selection::all()).await?;
     let volumes = cluster.client.api::<PersistentVolume>().list(&Selection::all()).await?;
+    let budgets = cluster.client.api::<PodDisruptionBudget>().list(&Selection::all()).await?;
     for target in spec.targets() {
-        for line in downtime::of_node(&target.name, &cluster.nodes, &pods, &volumes) {
+        let down = downtime::of_node(&target.name, &cluster.nodes, &pods, &volumes);
+        for line in down.into_iter().chain(downtime::held_on_node(&target.name, &pods, &budgets)) {
             println!("{}: {line}.", target.name);
         }
     }

@@ -116,6 +116,9 @@ fn advance(spec: &Spec, target: &Target, step: Step, is_late: bool, facts: &Fact
         (Step::Preparing | Step::Upgrading | Step::Rebooting, _) if !machine.is_ready => {
             (step, "it is not ready".into())
         }
+        (Step::Upgrading, Some(Stage::Ordered)) => {
+            (step, "it begins as soon as neither apt nor dpkg runs there".into())
+        }
         (Step::Upgrading, Some(Stage::Trying)) => (step, "it is trying the new program".into()),
         (Step::Upgrading, Some(Stage::Installing)) => (step, "it is installing the package".into()),
         (Step::Draining, _) if is_late => quiet(Step::Waiting),

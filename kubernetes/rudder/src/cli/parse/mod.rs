@@ -42,8 +42,7 @@ pub fn parse() -> CommandLine {
         Err(error) => match error.downcast_ref::<clap::Error>() {
             Some(error) => error.exit(),
             None => {
-                let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-                if causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
+                if is_denied(&error)
                     && let Err(needs_root) = privileges::root()
                 {
                     eprintln!("rudder: {needs_root}");
@@ -53,6 +52,11 @@ pub fn parse() -> CommandLine {
             }
         },
     }
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
 }
 
 fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
@@ -247,6 +251,9 @@ fn read_files(path: Option<&Path>, keys: &[Key], names: &[String], command: &cla
         return Ok(Files::read(path, keys, is_used).unwrap_or_default());
     }
     Files::read(path, keys, is_used).map_err(|error| {
+        if is_denied(&error) {
+            return error;
+        }
         anyhow::anyhow!("{error:#}\nTo go on without the file, add --config /dev/null, and --data-dir if it sets one.")
     })
 }

@@ -19,6 +19,7 @@ pub fn the_first_line_says_when_root_is_needed() {
     for arguments in [
         "",
         "--config /run/private.yaml",
+        "reboot --config /run/private.yaml",
         "join https://10.88.0.1:6443",
         "token",
         "token list",
