@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2016,SC2034,SC2154 # cluster.sh shares the variables, and hosts expand some
 # Sourced by `run`. Each scene has a namespace with the claim `data` and the Deployment `app`, and leaves the nodes as it found them.
-SCENES=(growth block guard comparison restore undelete reboot blackout repair rollback wireguard memory speed move rebuild wordpress reset)
+SCENES=(growth block guard comparison restore undelete reboot maintenance blackout repair rollback wireguard memory speed move rebuild wordpress reset)
 patience=400
 
 rudder() { admin env RUDDER_BACKUP_DIR=/var/lib/etcd/backups "$RUDDER" "$@"; }
@@ -146,6 +146,24 @@ scene_reboot() {
   write kept
   vm "${home#h}" reboot
   await_whole
+  has_data kept || fail "the data is gone"
+}
+
+# `rudder reboot` does not take away the last current copy.
+scene_maintenance() {
+  local former command
+  deploy
+  former=$home
+  hosts run 0 ip link set "$idle" down
+  write kept
+  rudder reboot --yes "$former" &
+  command=$!
+  eventually prints "the claim $scene/data needs it" kubectl get maintenance
+  has_data kept || fail "the pod has not stayed"
+  hosts run 0 ip link set "$idle" up
+  wait "$command"
+  await_whole
+  [ "$home" != "$former" ] || fail "the pod has stayed on $former"
   has_data kept || fail "the data is gone"
 }
 

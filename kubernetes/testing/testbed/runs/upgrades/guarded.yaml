@@ -7,7 +7,7 @@ spec:
   template:
     metadata: {labels: {app: guarded}}
     spec:
-      nodeSelector: {kubernetes.io/hostname: h5}
+      nodeSelector: {kubernetes.io/hostname: e5}
       containers: [{name: pause, image: "registry.k8s.io/pause:3.10"}]
 ---
 apiVersion: policy/v1

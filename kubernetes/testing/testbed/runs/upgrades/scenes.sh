@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2016,SC2034,SC2154 # `run` shares the variables, and hosts expand some
 # Sourced by `run`. Each scene leaves a healthy cluster.
-SCENES=(refusals good exits hangs waits back cuts reboot window)
+SCENES=(refusals good exits hangs waits back failures cuts reboot window)
 patience=600
 
 rudder() { on 1 rudder "$@"; }
@@ -42,6 +42,7 @@ scene_refusals() {
   rm "$other"/*
   cp "$packages"/{SHA256SUMS,rudder_*_amd64.deb,rudder-*.x86_64.rpm,rudder-*-linux-amd64.tar.gz} "$other"
   truncate -s 1M "$other"/rudder_*.deb
+  refuses 'its checksum is' rudder upgrade "$other" --dry-run
   refuses 'its checksum is' rudder upgrade "$other"
   rudder upgrade "$packages" --dry-run
   refuses 'the server doesn.t have a resource type' kubectl get maintenance
@@ -68,23 +69,23 @@ scene_good() {
   is "$pods" kubectl get pods -o 'jsonpath={..containerID}' || fail "containers were restarted"
 }
 
-# goes_back TEXT NAME COMMANDS
+# goes_back NODE SECONDS TEXT NAME COMMANDS: NODE is the first in the order of an upgrade.
 goes_back() {
-  local before bad
-  before=$(running 1; running 4; on 1 dpkg -s rudder)
-  bad=$(release "$2" "$3")
-  refuses "h1 has failed: .*$1.*back on the former program" with_visitors rudder upgrade "$bad" --timeout 30s
+  local first=${1:1} before bad
+  before=$(running "$first"; running 4; on "$first" dpkg -s rudder)
+  bad=$(release "$4.$1" "$5")
+  refuses "$1 has failed: .*$3.*back on the former program" with_visitors rudder upgrade "$bad" --timeout "$2s"
   grep 'requests, and 0 have failed' "$out/refusal"
   leaves_nothing
-  [ "$(running 1; running 4; on 1 dpkg -s rudder)" = "$before" ] || fail "the bad release has left something"
+  [ "$(running "$first"; running 4; on "$first" dpkg -s rudder)" = "$before" ] || fail "the bad release has left something"
 }
 
-scene_exits() { goes_back 'has ended.*out of order' exits 'echo out of order >&2; sleep 1; exit 1'; }
-scene_hangs() { goes_back 'not ready within 30 s' hangs 'trap "" TERM; exec sleep infinity'; }
+scene_exits() { goes_back "${1:-h1}" "${2:-30}" 'has ended.*out of order' exits 'echo out of order >&2; sleep 1; exit 1'; }
+scene_hangs() { goes_back "${1:-h1}" "${2:-30}" 'not ready within' hangs 'trap "" TERM; exec sleep infinity'; }
 
 # It tells systemd that it has started, as a server does that finds no majority.
 scene_waits() {
-  goes_back 'not ready within 30 s' waits "exec python3 -c \"import os, socket, time
+  goes_back h1 30 'not ready within 30 s' waits "exec python3 -c \"import os, socket, time
 socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b'READY=1', os.environ['NOTIFY_SOCKET']); time.sleep(999)\""
 }
 
@@ -100,7 +101,14 @@ scene_back() {
   is "$(packaged "$packages")" running 4 || fail "h4 has not gone back"
 }
 
-# cut_when CONDITION: cuts the power of h5 in an upgrade, as soon as the shell's condition holds there.
+# The two bad releases on a machine with a kernel of its own.
+scene_failures() {
+  add_emulated_server
+  scene_exits e5 150
+  scene_hangs e5 150
+}
+
+# cut_when STEP CONDITION: cuts the power of e5 in that step of an upgrade, as soon as the shell's condition holds there.
 cut_when() {
   local old new command
   outdate 5
@@ -108,19 +116,21 @@ cut_when() {
   healthy
   rudder upgrade "$packages" >"$out/upgrade.log" 2>&1 &
   command=$!
-  on 5 timeout "$patience" sh -c "until $1; do sleep 0.1; done"
+  # Polling takes much of an emulated CPU, so it begins late.
+  eventually prints "e5 is $1" cat "$out/upgrade.log"
+  on 5 timeout "$patience" sh -c "until $2; do sleep 0.1; done"
   vm 5 off
   vm 5 up
   wait "$command" || true
   eventually on 5 systemctl is-active rudder
-  [[ $(running 5) == "$old" || $(running 5) == "$new" ]] || fail "h5 runs neither program"
-  echo "a cut when $1: $(tail -n 1 "$out/upgrade.log")"
+  [[ $(running 5) == "$old" || $(running 5) == "$new" ]] || fail "e5 runs neither program"
+  echo "a cut when $2: $(tail -n 1 "$out/upgrade.log")"
   if ! is Succeeded maintenance .status.phase; then
-    is "$old" running 5 || fail "the upgrade has failed, and h5 is not on the old program"
+    is "$old" running 5 || fail "the upgrade has failed, and e5 is not on the old program"
     healthy
     rudder upgrade "$packages" >"$out/upgrade.log"
   fi
-  is "$new" running 5 || fail "h5 runs the old program"
+  is "$new" running 5 || fail "e5 runs the old program"
   on 5 sh -ec 'test -z "$(dpkg --audit)"; ! dpkg --verify rudder | grep /usr/bin'
   leaves_nothing
 }
@@ -128,11 +138,11 @@ cut_when() {
 scene_cuts() {
   local journal=/var/lib/rudder/upgrade/journal.json
   add_emulated_server
-  cut_when 'ls /var/lib/rudder/upgrade/*/rudder.deb >/dev/null 2>&1'
-  cut_when 'mountpoint -q /usr/bin/rudder'
-  cut_when "grep -qs Installing $journal"
-  cut_when 'test -e /usr/bin/rudder.dpkg-new'
-  cut_when 'pgrep -f "rudder[.]postinst" >/dev/null'
+  cut_when fetching 'ls /var/lib/rudder/upgrade/*/rudder.deb >/dev/null 2>&1'
+  cut_when upgrading 'mountpoint -q /usr/bin/rudder'
+  cut_when upgrading "grep -qs Installing $journal"
+  cut_when upgrading 'test -e /usr/bin/rudder.dpkg-new'
+  cut_when upgrading 'pgrep -f "rudder[.]postinst" >/dev/null'
 }
 
 scene_reboot() {
@@ -141,30 +151,31 @@ scene_reboot() {
   kubectl apply -f "$here/guarded.yaml" >/dev/null
   eventually kubectl wait --for=jsonpath='{.status.readyReplicas}'=1 deployment/guarded
   healthy
-  boot=$(boot_of h5)
+  boot=$(boot_of e5)
   rudder reboot | grep 'No machine'
   on 5 touch /run/reboot-required
-  eventually prints 'guarded.* is down until h5 is back' rudder reboot --dry-run
+  eventually prints 'guarded.* is down until e5 is back' rudder reboot --dry-run
+  eventually prints 'the budget guarded keeps' rudder reboot --dry-run
 
   refuses 'was cancelled' rudder reboot &
   command=$!
   eventually prints 'disruption budget' maintenance .status.message
-  is_cordoned h5 || fail "h5 is drained without a cordon"
+  is_cordoned e5 || fail "e5 is drained without a cordon"
   prints "still running" rudder reboot h4
   rudder reboot --cancel
   wait "$command"
-  eventually is '' kubectl get node h5 -o 'jsonpath={.spec.unschedulable}'
+  eventually is '' kubectl get node e5 -o 'jsonpath={.spec.unschedulable}'
 
   kubectl delete poddisruptionbudget guarded
   on 3 systemctl stop rudder
   rudder reboot &
   command=$!
   eventually prints 'lose their majority while h3 is down' maintenance .status.message
-  is "$boot" boot_of h5 || fail "h5 has rebooted too early"
+  is "$boot" boot_of e5 || fail "e5 has rebooted too early"
   on 3 systemctl start rudder
   wait "$command"
-  ! is "$boot" boot_of h5 || fail "h5 has not rebooted"
-  eventually is '' kubectl get node h5 -o 'jsonpath={.spec.unschedulable}'
+  ! is "$boot" boot_of e5 || fail "e5 has not rebooted"
+  eventually is '' kubectl get node e5 -o 'jsonpath={.spec.unschedulable}'
   kubectl rollout status deployment/guarded --timeout=5m
   kubectl delete deployment guarded
 }
@@ -178,13 +189,13 @@ scene_window() {
       >/etc/rudder/config.yaml.d/window.yaml; systemctl restart rudder"
   done
   healthy
-  boot=$(boot_of h5)
-  kubectl cordon h5
+  boot=$(boot_of e5)
+  kubectl cordon e5
   on 5 touch /run/reboot-required
   eventually prints . maintenance .spec.deadline
   eventually has_ended
   is Succeeded maintenance .status.phase || fail "$(maintenance .status.message)"
-  ! is "$boot" boot_of h5 || fail "h5 has not rebooted"
-  is_cordoned h5 || fail "h5 was uncordoned"
-  kubectl uncordon h5
+  ! is "$boot" boot_of e5 || fail "e5 has not rebooted"
+  is_cordoned e5 || fail "e5 was uncordoned"
+  kubectl uncordon e5
 }
