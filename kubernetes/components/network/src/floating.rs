@@ -82,6 +82,7 @@ impl FloatingAddress {
                 if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             let _ = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (*address, DISCARD_PORT)));
         }
+        // A free address never answers, so there is no event to wait for.
         tokio::time::sleep(PROBE_TIME).await;
         let neighbours = links::listing("ip", &["neighbour", "show"]).await?;
         let macs = |addresses: &[IpAddr]| {

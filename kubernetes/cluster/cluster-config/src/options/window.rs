@@ -32,7 +32,8 @@ impl FromStr for Window {
         let (start, end) = hours.split_once('-').filter(|_| !days.is_empty()).context(EXPECTED)?;
         let time =
             |text: &str| Time::strptime("%H:%M", text).ok().with_context(|| format!("{text:?} is no time of day"));
-        let (start, end) = (time(start)?, time(end)?);
+        let start = time(start)?;
+        let end = time(end)?;
         ensure!(start != end, "the window ends when it starts");
         let zone = zone.map_or_else(|| Ok(TimeZone::system()), |zone| TimeZone::get(zone.trim()))?;
         Ok(Self { days, start, end, zone })

@@ -102,8 +102,8 @@ fn check_failures(page: &Page, s3_interval: Duration, checks: &mut Checks) -> bo
 /// It is a note, because a new cluster has no target.
 fn check_target(machine: &Machine, metrics: &str, checks: &mut Checks) {
     // The directory is not touched, since its disk may hang. The server records it if it is a mount.
-    let mount = files::read_if_exists(&machine.data_dir.backup_mount());
-    let (Ok(Some(record)), Ok(mount)) = (Record::load(&machine.data_dir), mount) else { return };
+    let Ok(mount) = files::read_if_exists(&machine.data_dir.backup_mount()) else { return };
+    let Ok(Some(record)) = Record::load(&machine.data_dir) else { return };
     let is_mounted = record.dir.zip(mount).is_some_and(|(dir, mount)| dir.starts_with(mount));
     if sample(metrics, LAST_SUCCESS, "directory").is_some() && record.s3.is_none() && !is_mounted {
         let note = Finding::warning(ONLY_LOCAL, ONLY_LOCAL_CURE);

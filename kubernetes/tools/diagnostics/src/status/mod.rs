@@ -70,13 +70,15 @@ impl Options {
     /// For a running server that checks itself.
     pub fn of_server(options: &ClusterOptions, timeout: Duration) -> Self {
         #[cfg(feature = "embedded-store")]
-        let (backup_dir, backup_s3_interval) = {
+        {
             let used = backup::cluster_target::in_use(&options.backup, &DataDir::at(&options.node.data.data_dir));
-            (used.storage.backup_dir, used.backup_s3_interval)
-        };
+            Self { timeout, backup_dir: used.storage.backup_dir, backup_s3_interval: used.backup_s3_interval }
+        }
         #[cfg(not(feature = "embedded-store"))]
-        let (_, backup_dir, backup_s3_interval) = (options, None, Duration::ZERO);
-        Self { timeout, backup_dir, backup_s3_interval }
+        {
+            let _ = options;
+            Self { timeout, backup_dir: None, backup_s3_interval: Duration::ZERO }
+        }
     }
 }
 
@@ -170,12 +172,13 @@ async fn examine(machine: Machine, options: &Options, checks: &mut Checks) -> Re
     let now = OffsetDateTime::now_utc().unix_timestamp();
     let refusals = metrics.map(|metrics| refusals::check(metrics, now, checks));
     #[cfg(feature = "embedded-store")]
-    let (backups, volumes) = (
-        backups::check(&machine, &cluster.servers, &pages, options, checks).await,
-        metrics.and_then(|metrics| check_volumes(metrics, &cluster, checks)),
-    );
+    let backups = backups::check(&machine, &cluster.servers, &pages, options, checks).await;
+    #[cfg(feature = "embedded-store")]
+    let volumes = metrics.and_then(|metrics| check_volumes(metrics, &cluster, checks));
     #[cfg(not(feature = "embedded-store"))]
-    let (backups, volumes) = (None, None);
+    let backups = None;
+    #[cfg(not(feature = "embedded-store"))]
+    let volumes = None;
     sites::check(&pages, now, checks);
     let certificates = check_certificates(&machine, checks);
     if machine.process.is_some() {
