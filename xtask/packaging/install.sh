@@ -235,7 +235,7 @@ install_product() {
   say "$product $version is installed in $prefix${earlier:+, in the place of $earlier}"
   if has_service; then
     if [ -n "$earlier" ]; then event=upgraded; else event=installed; fi
-    sh "$own/service-hook" $event </dev/null 9<&- || fail "the files are installed, but the service is not set up. Run this again after the cure"
+    sh "$own/service-hook" $event </dev/null 9<&- || fail "the files are installed, but the service is not set up. Run this again after the fix"
   else
     [ "$prefix" != /usr ] || say "this machine has no systemd, so there is no service"
     if [ "$product" = rudder ] && [ "$prefix" = /usr ]; then sh "$own/kubectl-hint"; fi

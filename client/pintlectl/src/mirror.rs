@@ -29,7 +29,7 @@ macro_rules! side {
             #[doc = concat!("Client URLs of the ", $what, ".")]
             #[arg(long = $endpoints, id = $endpoints, value_name = "URLS", value_delimiter = ',', required = true)]
             endpoints: Vec<String>,
-            #[doc = concat!("The authorities that the ", $what, "'s certificates must be from.")]
+            #[doc = concat!("The CAs that the ", $what, "'s certificates must be from.")]
             #[arg(long = $cacert, id = $cacert, value_name = "FILE")]
             cacert: Option<PathBuf>,
             #[doc = concat!("The certificate to show to the ", $what, ".")]

@@ -60,13 +60,12 @@ pub struct Issuer {
 impl Issuer {
     /// Both arguments are PEM. The key may be PKCS #1 (as kubeadm writes it), SEC 1 or PKCS #8.
     pub fn new(certificate: &str, key: &str) -> Result<Self, Error> {
-        const CERTIFICATE: &str = "authority certificate";
+        const CERTIFICATE: &str = "CA certificate";
         let der = CertificateDer::from_pem_slice(certificate.as_bytes())
             .map_err(|error| Error::malformed(CERTIFICATE, error))?;
         let (_, parsed) =
             x509_parser::parse_x509_certificate(&der).map_err(|error| Error::malformed(CERTIFICATE, error))?;
-        let key =
-            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| Error::malformed("authority key", error))?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| Error::malformed("CA key", error))?;
         let key = trust::signing_key(key).map_err(|_| Error::UnsupportedAlgorithm)?;
         if key.public_key().is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
             return Err(Error::KeyMismatch);

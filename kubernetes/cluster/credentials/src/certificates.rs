@@ -40,9 +40,7 @@ pub enum Error {
     File(#[from] files::Error),
     #[error("{}: {error}", path.display())]
     Invalid { path: PathBuf, error: BoxError },
-    #[error(
-        "the authority expired at {until}, and the clock says {now}: set the clock, or run `rudder replace-authority`"
-    )]
+    #[error("the CA expired at {until}, and the clock says {now}: set the clock, or run `rudder replace-authority`")]
     Expired { until: OffsetDateTime, now: OffsetDateTime },
     #[error("certificate for {name:?}: {error}")]
     Issue { name: String, error: BoxError },
@@ -126,14 +124,14 @@ impl Authority {
         let key = files::read_if_exists(&key_path)?.ok_or_else(|| Error::KeyMissing { path: key_path.clone() })?;
         let found: Self = load(certificate, key)?;
         if now < found.period.0 {
-            tracing::warn!(path = %path.display(), "the clock says {now}, which is before the authority's creation");
+            tracing::warn!(path = %path.display(), "the clock says {now}, which is before the CA's creation");
         }
         let renewal = validity::of_renewed_authority(found.period, now);
         let Some((period, name)) = renewal.zip(generated_name(&found.certificate, common_name)) else {
             return Ok(found);
         };
         generate(&name, period).or_else(|error: Error| {
-            tracing::warn!(%error, "the authority cannot be renewed at this start");
+            tracing::warn!(%error, "the CA cannot be renewed at this start");
             Ok(found)
         })
     }

@@ -86,7 +86,7 @@ fn authority(set: &mut KeyFiles, name: &str, common_name: &str, phase: Option<Ph
 fn successor(old: &str, old_key: &str, common_name: &str, key: &KeyPair) -> anyhow::Result<(String, String)> {
     let der = certificates::der(old)?;
     let constraints = certificates::parse(&der)?.basic_constraints()?.and_then(|found| found.value.path_len_constraint);
-    ensure!(constraints != Some(0), "this authority may not sign another: use `rudder replace-authority`");
+    ensure!(constraints != Some(0), "this CA may not sign another: use `rudder replace-authority`");
     let old_key = KeyPair::from_pem(old_key).context("its key is not PKCS #8: convert it with `openssl pkey`")?;
     // Some verifiers select an issuer by its name alone.
     let name = format!("{common_name}@{:08x}", rand::random::<u32>());

@@ -48,7 +48,7 @@ impl Cure {
             Self::AdoptStore => "if the store was replaced on purpose, run `rudder adopt`",
             Self::Join => "run the command that `rudder token --control-plane` prints on another server",
             Self::RunServer => "run it with plain `rudder`",
-            Self::RunWorker => "run it with `rudder join`",
+            Self::RunWorker => "run it with `rudder join SERVER`, where SERVER is the address of one of its servers",
             Self::GiveToken => "give the one that `rudder token --control-plane` prints on a server",
             Self::RemoveDeadServer => "take out a dead server with `rudder member remove`",
             Self::RecoverElsewhere => "recover from another server",

@@ -29,7 +29,7 @@ flags::declare! {
         ALLOCATE_NODE_CIDRS: bool = "allocate-node-cidrs", default "false";
         /// The address ranges of pods, one for each IP family.
         CLUSTER_CIDR: Vec<String> = "cluster-cidr";
-        /// The authority (PEM) that signs approved CertificateSigningRequests.
+        /// The CA (PEM) that signs approved CertificateSigningRequests.
         SIGNING_CERT_FILE: Option<PathBuf> = "cluster-signing-cert-file";
         /// The longest lifetime of a signed certificate.
         SIGNING_DURATION: Duration = "cluster-signing-duration", default "8760h";
@@ -52,7 +52,7 @@ flags::declare! {
         MONITOR_GRACE_PERIOD: Duration = "node-monitor-grace-period", default "50s";
         /// How long a new node may take to report its first status.
         STARTUP_GRACE_PERIOD: Duration = "node-startup-grace-period", default "1m";
-        /// The authority (PEM) that pods get for verifying the API server.
+        /// The CA (PEM) that pods get for verifying the API server.
         ROOT_CA_FILE: Option<PathBuf> = "root-ca-file";
         /// The HTTPS port for health checks and metrics. 0 turns the server off.
         SECURE_PORT: u16 = "secure-port", default "10257";

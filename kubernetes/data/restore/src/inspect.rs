@@ -33,7 +33,7 @@ pub enum Command {
     List(SourceOptions),
     /// Reads all of the backups and checks them.
     Verify(SourceOptions),
-    /// Makes this cluster, which was restored as a trial, the replacement of its original.
+    /// Makes this cluster, which is a test restore, the replacement of its original.
     Promote(promotion::Options),
 }
 
@@ -79,7 +79,7 @@ impl Command {
 /// Returns how many are missing. It records what is wrong in the volumes, and has the servers read back `failed`.
 async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[Problem]) -> anyhow::Result<usize> {
     let not_checked = |why: &str| -> anyhow::Result<usize> {
-        print(&format!("Not checked that each claim has its last copy: {why}.\n"))?;
+        print(&format!("Not checked that each claim has its last backup: {why}.\n"))?;
         Ok(0)
     };
     let place = |flags: &StorageOptions| {
@@ -88,8 +88,8 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[Proble
     };
     let recorded = recorded_target::read(&options.data_dir(), &options.storage).ok().flatten();
     match (place(&options.storage), recorded.as_ref().and_then(place)) {
-        (None, _) => return not_checked("volumes are copied only to --backup-s3 or --backup-dir"),
-        (Some(read), Some(own)) if read != own => return not_checked(&format!("the server copies volumes to {own}")),
+        (None, _) => return not_checked("volumes are backed up only to --backup-s3 or --backup-dir"),
+        (Some(read), Some(own)) if read != own => return not_checked(&format!("the server backs up volumes to {own}")),
         _ => {}
     }
     let list = async {
@@ -109,7 +109,7 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[Proble
         if let Some(problem) = failed.iter().find(|problem| problem.volume == volume.name) {
             timeout(API_TIMEOUT, read_back::request(&client, &volume.name, problem.damage.as_deref())).await??;
             print(&format!(
-                "{namespace}/{claim}\n  the servers begin to read its copies back within an hour; a copy that is made \
+                "{namespace}/{claim}\n  the servers begin to verify its backups within an hour; a backup that is made \
                  before that may be damaged too\n"
             ))?;
         }
@@ -117,8 +117,8 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[Proble
             && !copies.has(&volume.name, &last).await?
         {
             print(&format!(
-                "{namespace}/{claim}\n  PROBLEM: its last copy is gone; `rudder volume backup -n {namespace} {claim}` \
-                 makes a new one\n"
+                "{namespace}/{claim}\n  PROBLEM: its last backup is gone; `rudder volume backup -n {namespace} \
+                 {claim}` makes a new one\n"
             ))?;
             timeout(API_TIMEOUT, read_back::outdate(&client, &volume.name, "its last copy is gone")).await??;
             missing += 1;

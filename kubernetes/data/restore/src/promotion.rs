@@ -46,7 +46,7 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     let source = SourceOptions { data, storage, from: Vec::new(), from_server: None };
     let store = membership::connect(&source.data_dir())?;
     let lineage = identity::lineage(&store).await?;
-    let trial = lineage.branch().context("this cluster is no trial")?;
+    let trial = lineage.branch().context("this cluster is not a test restore")?;
     let found = store.get(Get::key(stored::CLUSTER_KEY)).await.context("store")?;
     let cluster = found.kvs.first().and_then(|pair| stored::uid(&pair.value)).context("the cluster has no id")?;
     let places = Place::all(&source)?;
@@ -60,7 +60,7 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     let succession = plan::promotion(&lineage, force);
     let readings = replacement::read(places, &source.storage, &cluster, &succession).await;
     let mut replacement = Replacement::plan(succession, readings, Time::now().unix_ms)?;
-    println!("{}This trial REPLACES its original.{}", replacement.warnings, replacement.describe_places());
+    println!("{}This test restore REPLACES its original.{}", replacement.warnings, replacement.describe_places());
     let own_store = found.header.map(|header| header.cluster_id);
     let watch = activity::Watch { options: &activity, flags: &source.storage, cluster: &cluster, own_store };
     replacement.check_activity(watch, stop).await?;
@@ -73,6 +73,6 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     store.put(Put::new(identity::LINEAGE_KEY, promoted)).await.context("store")?;
     store.put(Put::new(identity::PROMOTED_KEY, trial.to_owned())).await.context("store")?;
     replacement.record(&source, &cluster).await?;
-    println!("The trial is promoted. It backs up its volumes to volumes-trial-{trial}: do not delete that.");
+    println!("The test restore is promoted. It backs up its volumes to volumes-trial-{trial}: do not delete that.");
     Ok(())
 }

@@ -39,7 +39,7 @@ pub async fn run(server: &Server, days: u16) -> anyhow::Result<Vec<anyhow::Error
     let mut failures = Vec::new();
     for volume in volumes {
         if let Err(error) = expire(server, &volume, now, days).await {
-            server.warn(&volume, "VolumeExpiryFailed", &format!("old copies are not removed: {error:#}"));
+            server.warn(&volume, "VolumeExpiryFailed", &format!("old backups are not removed: {error:#}"));
             failures.push(error.context(format!("{}/{volume}", target.place)));
         }
     }
@@ -63,7 +63,7 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
             Deleted::Wait => Ok(()),
             Deleted::Mark(count) => target.replace(&deleted, format!("{count}\n").into()).await,
             Deleted::Remove => {
-                tracing::info!(volume = name, "removing the copies of a deleted volume");
+                tracing::info!(volume = name, "removing the backups of a deleted volume");
                 locked.remove().await
             }
         };

@@ -29,11 +29,11 @@ pub enum Concern<'a> {
     Node(Refusal),
     #[error("the last backup failed: {0}")]
     Failed(&'a str),
-    #[error("damaged until the next copy: {0}")]
+    #[error("damaged until the next backup: {0}")]
     Damaged(&'a str),
-    #[error("its copies could not be verified, and wait to be read back")]
+    #[error("its backups could not be verified, and wait for another attempt")]
     Unverified,
-    #[error("a backup waits until no other replica is being copied")]
+    #[error("a backup waits until no other replica is being backed up")]
     Queued,
     #[error("a backup is due")]
     Due,
@@ -43,11 +43,11 @@ pub enum Concern<'a> {
     Abandoned(&'a str),
     #[error("excluded from scheduled backups")]
     Excluded,
-    #[error("it has no copy")]
+    #[error("it has no backup")]
     NoCopy,
-    #[error("the last copy is {} old", human_duration(*.0))]
+    #[error("the last backup is {} old", human_duration(*.0))]
     Old(i64),
-    #[error("the last copy may be inconsistent: {0}")]
+    #[error("the last backup may be inconsistent: {0}")]
     Inconsistent(&'a str),
     #[error("the last restore left files incomplete: {0}")]
     Incomplete(&'a str),

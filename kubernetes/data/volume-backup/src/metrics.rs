@@ -17,7 +17,7 @@ use crate::{health, server::Server};
 use local_volume::state::Volume;
 
 pub const INTERVAL: &str = "rudder_volume_backup_interval_seconds";
-const INTERVAL_HELP: &str = "The time between copies; 0 if none are made.";
+const INTERVAL_HELP: &str = "The time between backups; 0 if none are made.";
 
 #[derive(Clone)]
 pub struct Metrics {
@@ -51,20 +51,20 @@ impl Gauges {
             )?,
             last_success: by_claim(
                 "rudder_volume_backup_last_success_timestamp_seconds",
-                "When the last copy was made.",
+                "When the last backup was made.",
             )?,
-            overdue: by_claim("rudder_volume_backup_overdue", "1 for each claim without a recent copy.")?,
+            overdue: by_claim("rudder_volume_backup_overdue", "1 for each claim without a recent backup.")?,
             inconsistent: by_claim(
                 "rudder_volume_backup_inconsistent",
-                "1 for each claim whose pods could not be kept still for its last copy.",
+                "1 for each claim whose pods could not be kept still for its last backup.",
             )?,
             read_back: by_claim(
                 "rudder_volume_backup_read_back_timestamp_seconds",
-                "When the copies were last read back without damage.",
+                "When the backups were last verified without damage.",
             )?,
             damaged: by_claim(
                 "rudder_volume_backup_damaged",
-                "1 for each claim without a copy since damage was found.",
+                "1 for each claim without a backup since damage was found.",
             )?,
             current_copies: by_claim(
                 "rudder_volume_current_copies",
@@ -83,7 +83,7 @@ impl Gauges {
             )?,
             separate: by_claim(
                 "rudder_volume_backup_separate",
-                "1 for each claim that was last copied apart from the others of its pod.",
+                "1 for each claim that was last backed up apart from the others of its pod.",
             )?,
         })
     }

@@ -30,7 +30,7 @@ pub async fn run(server: &Server, now: i64) -> Vec<anyhow::Error> {
     let volumes: Vec<Volume> = server.volumes.list("").iter().filter_map(|object| Volume::read(object).ok()).collect();
     for Volume { name, .. } in volumes.into_iter().filter(|volume| is_due(volume, now)) {
         if let Err(error) = read_back(server, &name, now).await {
-            server.warn(&name, "VolumeReadBackFailed", &format!("the copies cannot be read back: {error:#}"));
+            server.warn(&name, "VolumeReadBackFailed", &format!("the backups cannot be verified: {error:#}"));
             failures.push(error.context(name));
         }
     }
@@ -149,7 +149,7 @@ async fn read_if_damaged(target: &Target, id: Id, file: &Listed) -> anyhow::Resu
 
 async fn record_damage(server: &Server, name: &str, damage: &str) -> anyhow::Result<()> {
     let damage = printable(damage);
-    tracing::error!(volume = name, "a volume's copies are damaged: {damage}");
+    tracing::error!(volume = name, "a volume's backups are damaged: {damage}");
     server.warn(name, "VolumeBackupDamaged", &damage);
     outdate(&server.client, name, &damage).await
 }

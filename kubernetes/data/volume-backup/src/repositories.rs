@@ -86,7 +86,7 @@ pub async fn unlock(
 pub fn not_shared(target: &Target, volume: &str) -> String {
     format!(
         "{} on this server does not have the volume's repository; give all servers the same --backup-s3, or a shared \
-         --backup-dir. If the copies are lost, begin anew with `kubectl annotate pv {volume} rudder.io/backups-`",
+         --backup-dir. If the backups are lost, begin anew with `kubectl annotate pv {volume} rudder.io/backups-`",
         target.place
     )
 }

@@ -33,7 +33,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
-    let help = "Attempts to read back or remove copies of volumes, or to change their password, that failed.";
+    let help = "Attempts to verify or remove backups of volumes, or to change their password, that failed.";
     prometheus::register_int_counter!("rudder_volume_backup_maintenance_failures_total", help)
         .expect("the metric is registered once")
 });
@@ -109,7 +109,7 @@ impl Service {
 }
 
 async fn keep_passwords(server: &Server) {
-    let mut log = Log::new("the password of volumes' copies cannot be checked");
+    let mut log = Log::new("the password of volumes' backups cannot be checked");
     server.volumes.synced().await;
     loop {
         let pass = async {
@@ -124,8 +124,8 @@ async fn keep_passwords(server: &Server) {
 }
 
 async fn keep_expiring(server: &Server, days: u16) {
-    let mut log = Log::new("old copies of volumes cannot be removed");
-    let mut read_back_log = Log::new("the copies of a volume cannot be read back");
+    let mut log = Log::new("old backups of volumes cannot be removed");
+    let mut read_back_log = Log::new("the backups of a volume cannot be verified");
     server.volumes.synced().await;
     loop {
         read_back_log.note(Ok(read_back::run(server, schema::time::now().unix_timestamp()).await));

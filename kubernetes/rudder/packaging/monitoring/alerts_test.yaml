@@ -52,7 +52,7 @@ tests:
         alertname: RudderVolumeBackupOld
         exp_alerts:
           - exp_labels: {severity: critical, claim: shop/db}
-            exp_annotations: {summary: "The claim shop/db has no recent copy."}
+            exp_annotations: {summary: "The claim shop/db has no recent backup."}
   - name: a replicated claim stays degraded; a reboot is quiet
     interval: 1m
     input_series:
@@ -74,7 +74,7 @@ tests:
         alertname: RudderVolumeBackupInconsistent
         exp_alerts:
           - exp_labels: {severity: warning, claim: shop/db}
-            exp_annotations: {summary: "The copies of the claim shop/db may be inconsistent."}
+            exp_annotations: {summary: "The backups of the claim shop/db may be inconsistent."}
   - name: a bucket and a claim are not read back; another claim is
     interval: 4m
     input_series:
@@ -99,7 +99,7 @@ tests:
         alertname: RudderVolumeBackupMaintenanceFails
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a cannot expire the copies of volumes, or change their password. Its log says why."}
+            exp_annotations: {summary: "a cannot expire the backups of volumes, or change their password. Its log says why."}
   - name: certificates with 29 days and with none left
     interval: 1m
     input_series:

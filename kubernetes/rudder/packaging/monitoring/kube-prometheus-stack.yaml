@@ -88,7 +88,7 @@ additionalPrometheusRulesMap:
             for: 30m
             labels: {severity: critical}
             annotations:
-              summary: "The claim {{ $labels.claim }} has no recent copy."
+              summary: "The claim {{ $labels.claim }} has no recent backup."
           - alert: RudderVolumeDegraded
             expr: min by (claim) (rudder_volume_current_copies) < 2
             for: 15m
@@ -100,7 +100,7 @@ additionalPrometheusRulesMap:
             for: 2h
             labels: {severity: warning}
             annotations:
-              summary: "The copies of the claim {{ $labels.claim }} may be inconsistent."
+              summary: "The backups of the claim {{ $labels.claim }} may be inconsistent."
           - alert: RudderBackupNotReadBack
             expr: time() - (rudder_backup_read_back_timestamp_seconds or max by (claim) (rudder_volume_backup_read_back_timestamp_seconds)) > 26 * 3600
             for: 6h
@@ -112,7 +112,7 @@ additionalPrometheusRulesMap:
             for: 2h
             labels: {severity: warning}
             annotations:
-              summary: "{{ $labels.instance }} cannot expire the copies of volumes, or change their password. Its log says why."
+              summary: "{{ $labels.instance }} cannot expire the backups of volumes, or change their password. Its log says why."
           - alert: RudderCertificateExpiresSoon
             expr: rudder_certificate_expiration_timestamp_seconds - time() < 30 * 86400
             for: 15m

@@ -11,7 +11,7 @@ pub fn print(data_dir: &DataDir) -> anyhow::Result<()> {
     let rows: Vec<_> = read(data_dir)?.into_iter().map(row).collect();
     table::print(["FILE", "SUBJECT", "ISSUER", "EXPIRES", "LEFT"], &rows);
     if data_dir.is_server() {
-        println!("\nThe certificates of the API server and the kubelet are in memory, and expire with the authority.");
+        println!("\nThe certificates of the API server and the kubelet are in memory, and expire with the CA.");
     }
     Ok(())
 }

@@ -151,7 +151,7 @@ pub enum Command {
     ///
     /// Exit status: 0 without findings, 3 with only warnings, 4 with an error, 1 if it could not run.
     Status(status::Options),
-    /// Checks this machine, before or after the start, and names the cure for each finding.
+    /// Checks this machine, before or after the start, and names the fix for each finding.
     ///
     /// Give it the flags of `rudder`, or the address and flags of `rudder join`. It changes nothing, and contacts only
     /// the container runtime, the cluster's servers and store, a closed port of some pods on other nodes, and a backup

@@ -31,7 +31,7 @@ pub enum Rotate {
     Authority {
         #[command(flatten)]
         options: Options,
-        /// Stops before the old authority is revoked, so that kubeconfigs can be replaced. Run again to finish.
+        /// Stops before the old CA is revoked, so that kubeconfigs can be replaced. Run again to finish.
         #[arg(long)]
         keep_old: bool,
     },

@@ -102,7 +102,7 @@ pub async fn only_a_replacement_stops_a_serving_majority(lab: Lab) {
     backed_up(&c, &c.client(), "", 1).await;
     tokio::join!(a.stop(), c.stop());
     let restore = format!("rudder restore --force --from-server {}", c.must("cat /var/lib/rudder/backup-series"));
-    assert!(c.must(&restore).contains("is a TRIAL"));
+    assert!(c.must(&restore).contains("is a TEST RESTORE"));
     c.start("--backup=false").await;
     a.start("").await;
 

@@ -205,7 +205,7 @@ pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
         server.stop().await;
     }
     assert_eq!(backups(), before);
-    let is_trial = || server.must(&format!("rudder restore --dry-run {FLAGS}")).contains("is a TRIAL");
+    let is_trial = || server.must(&format!("rudder restore --dry-run {FLAGS}")).contains("is a TEST RESTORE");
     assert!(is_trial());
     server.must("rudder adopt --yes");
     assert!(!is_trial());

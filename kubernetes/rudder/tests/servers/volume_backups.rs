@@ -105,7 +105,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     })
     .await;
     let printed = server.must(&format!("rm -r {VOLUMES}/.trash/{volume}.*; rudder undelete pvc/data"));
-    assert!(printed.contains("gets its COPY") && server.path(&log).exists(), "{printed}");
+    assert!(printed.contains("gets its BACKUP") && server.path(&log).exists(), "{printed}");
     client.create(&DEPLOYMENTS, &writer()).await.unwrap();
     grown(&server, &log, &grown(&server, &log, &written).await).await;
 
@@ -118,8 +118,8 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     let printed = new.must(&format!("rudder restore {flags} --to {moment}"));
     let line =
         printed.lines().find(|line| line.contains("default/data on node")).unwrap_or_else(|| panic!("{printed}"));
-    assert!(line.contains("a copy of") && line.ends_with("old at that moment"), "{line}");
-    assert!(printed.contains("is a TRIAL"), "{printed}");
+    assert!(line.contains("a backup of") && line.ends_with("old at that moment"), "{line}");
+    assert!(printed.contains("is a TEST RESTORE"), "{printed}");
     let list_originals = format!("find {SHARED}/backups/volumes/pvc-* -type f | sort");
     let originals = new.must(&list_originals);
     let list_target = format!("find {SHARED}/backups -printf '%p %s %T@\\n' | sort");
@@ -193,7 +193,7 @@ async fn a_drill_under_the_nodes_own_name_is_set_aside(server: &Machine, restore
     // The drill's own backups are the newest on this machine.
     let both = format!("--from {SHARED}/backups --from /var/lib/rudder/backups");
     let printed = server.must(&format!("rudder restore {flags} {both} --replace --dry-run || true"));
-    assert!(printed.contains("The backups of a trial are left out"), "{printed}");
+    assert!(printed.contains("The backups of a test restore are left out"), "{printed}");
     server.must(&format!("{restore} --replace --force"));
     server.start(flags).await;
     let aside = eventually("the drill's directory is set aside", async || {
@@ -227,11 +227,11 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     let repository = format!("{SHARED}/backups/volumes/{volume}");
     let dry_run = "rudder restore --dry-run";
     let state = || server.must("rudder volume list");
-    assert!(state().ends_with("it has no copy"), "{}", state());
+    assert!(state().ends_with("it has no backup"), "{}", state());
     backed_up(&server, &client, &flags, 1).await;
     // A rollback keeps the volume, and a trial would not have it.
-    assert!(server.must(dry_run).contains("NO copy; WARNING"));
-    server.refused(&format!("{dry_run} --force"), "NO copy");
+    assert!(server.must(dry_run).contains("NO backup; WARNING"));
+    server.refused(&format!("{dry_run} --force"), "NO backup");
     server.must("timeout 300 rudder volume backup data");
     assert!(state().ends_with(" ok"), "{}", state());
     backed_up(&server, &client, &flags, 1).await;
@@ -240,15 +240,15 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
 
     server.must(&format!("rm -r {repository}/data"));
     server.refused("rudder backup verify", "the repository is damaged");
-    assert!(state().contains("damaged until the next copy"), "{}", state());
-    server.refused("rudder backup verify", "the servers begin to read its copies back");
-    server.refused(dry_run, "this copy cannot be restored");
+    assert!(state().contains("damaged until the next backup"), "{}", state());
+    server.refused("rudder backup verify", "the servers begin to verify its backups");
+    server.refused(dry_run, "this backup cannot be restored");
     server.must("timeout 300 rudder volume backup data");
     assert!(server.must(dry_run).contains("It can be restored"));
 
     server.must(&format!("rm -r {repository}"));
-    server.refused(dry_run, "these backups have none of its copies");
-    server.refused("rudder backup verify", "its last copy is gone; `rudder volume backup -n default data`");
+    server.refused(dry_run, "none of its backups were found");
+    server.refused("rudder backup verify", "its last backup is gone; `rudder volume backup -n default data`");
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
 

@@ -57,7 +57,7 @@ impl Finding {
     /// The message follows `head`, and the other lines are aligned with it.
     pub fn render(&self, head: &str) -> String {
         let indent = " ".repeat(head.len());
-        let mut text = format!("{head}{}\n{indent}cure: {}\n", printable(&self.message), printable(&self.cure));
+        let mut text = format!("{head}{}\n{indent}fix: {}\n", printable(&self.message), printable(&self.cure));
         text.extend(self.commands.iter().map(|command| format!("{indent}  {}\n", printable(command))));
         text
     }

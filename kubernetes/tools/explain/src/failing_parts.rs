@@ -47,6 +47,6 @@ fn finding(node: &Node, parts: &str, message: &str) -> Finding {
     if parts == disk::PART {
         return disk::on_node(name, message);
     }
-    let next = format!("Remove that cause; the node keeps trying. `rudder doctor` on {name} may name a cure.");
+    let next = format!("Remove that cause; the node keeps trying. `rudder doctor` on {name} may name a fix.");
     Finding::new("NodePartFailing", format!("On the node {name}, this keeps failing: {parts}: {message}"), next)
 }

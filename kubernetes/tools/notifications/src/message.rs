@@ -70,7 +70,7 @@ fn summary(events: &[Event]) -> String {
 
 fn paragraph(event: &Event) -> String {
     let mut text = format!("{} ({}): {}", label(event), event.time, inert(&event.problem.message));
-    text.extend(event.cure.iter().map(|cure| format!("\ncure: {}", inert(cure))));
+    text.extend(event.cure.iter().map(|cure| format!("\nfix: {}", inert(cure))));
     text
 }
 
@@ -119,7 +119,7 @@ mod tests {
 The webhook has missed 2 earlier events.
 
 ERROR (2027-01-02T03:04:05Z): down
-cure: run 'it'
+fix: run 'it'
 
 RESOLVED (2027-01-02T03:04:05Z): full
 ```";

@@ -42,7 +42,8 @@ pub struct Options {
     #[arg(long, env = "RUDDER_BACKUP_S3_INTERVAL", default_value = "1m", value_parser = interval)]
     pub backup_s3_interval: Duration,
 
-    /// How often each local volume is copied to --backup-s3, or else to --backup-dir if that is given; 0 turns it off.
+    /// How often each local volume is backed up to --backup-s3, or else to --backup-dir if that is given; 0 turns it
+    /// off.
     #[arg(long, env = "RUDDER_BACKUP_VOLUMES_INTERVAL", default_value = "1h", value_parser = volumes_interval)]
     pub backup_volumes_interval: Duration,
 

@@ -161,7 +161,7 @@ pub async fn promotion(store: &Client) -> anyhow::Result<()> {
 /// Like [`promotion`], but it outlasts failures of the store.
 pub async fn until_promoted(store: &Client) {
     while let Err(error) = promotion(store).await {
-        tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
+        tracing::debug!("cannot tell whether this cluster is a test restore: {error:#}");
         // Backoff: a store that fails sends no event when it works again.
         sleep(STORE_BACKOFF).await;
     }

@@ -187,12 +187,12 @@ impl Rotation {
         self.wait_for_servers().await?;
         if target == Target::Authority {
             let lagging = async |this: &Self| this.lagging_nodes(state.node_generation).await;
-            self.wait("they still accept the old authority", lagging).await?;
+            self.wait("they still accept the old CA", lagging).await?;
         }
         self.store.delete(Delete::key(ENDING)).await.context(ENDING)?;
         match target {
             Target::Authority => println!(
-                "The old authority and all join tokens are revoked. Replace your copies of {}.",
+                "The old CA and all join tokens are revoked. Replace your copies of {}.",
                 self.data_dir.admin_conf().display()
             ),
             Target::ServiceAccountKey => println!("The old service account key is revoked."),
@@ -249,7 +249,7 @@ impl Rotation {
     }
 
     async fn wait_for_servers(&mut self) -> anyhow::Result<()> {
-        let consequence = "a server that misses a new authority needs a copy of another server's pki directory";
+        let consequence = "a server that misses a new CA needs a copy of another server's pki directory";
         self.wait(consequence, async |this| this.lagging_servers().await).await
     }
 

@@ -84,7 +84,8 @@ pub fn succession(
     let own = own_record(disk, cluster);
     let is_own_past = |record: &&Record| record.lineage.trials.starts_with(&lineage.trials);
     if !is_forced && own.is_some_and(|record| record.has_others && !is_own_past(&record)) {
-        let cause = "this backup is of a trial, which would run beside the other servers of this machine's cluster";
+        let cause =
+            "this backup is of a test restore, which would run beside the other servers of this machine's cluster";
         return Err(Refusal::new(cause, &[Cure::ChooseOwnBackups, Cure::Force]));
     }
     let replacement = |replaced: &Lineage| {

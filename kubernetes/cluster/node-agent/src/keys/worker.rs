@@ -97,7 +97,7 @@ impl Worker {
         };
         if !is_current() {
             kubelet::renew_certificates(client, kubelet).await?;
-            ensure!(is_current(), "the new certificates are from the old authority");
+            ensure!(is_current(), "the new certificates are from the old CA");
             return Ok(true);
         }
         if kubelet.client_ca.as_deref() != Some(bundle.as_bytes()) {
@@ -118,8 +118,7 @@ impl Worker {
         let mut config = config.with_context(|| format!("{} is not a kubeconfig", path.display()))?;
         if kubeconfig::authority(&config).as_deref() != Some(bundle) {
             let field = config.pointer_mut("/clusters/0/cluster/certificate-authority-data");
-            *field.with_context(|| format!("{} has no authority", path.display()))? =
-                BASE64_STANDARD.encode(bundle).into();
+            *field.with_context(|| format!("{} has no CA", path.display()))? = BASE64_STANDARD.encode(bundle).into();
             files::write(&path, &config.to_string(), 0o600)?;
         }
         if files::read_if_exists(&self.data_dir.authority())?.as_deref() != Some(bundle) {
@@ -146,7 +145,7 @@ fn vouched_for(announcement: &Announcement, known: &str) -> anyhow::Result<Strin
             || trusted.contains(root)
     };
     let announced = pem_blocks(&announcement.authorities);
-    ensure!(announced.first().is_some_and(is_trusted), "the announced authority is not a successor of this node's");
+    ensure!(announced.first().is_some_and(is_trusted), "the announced CA is not a successor of this node's");
     Ok(announced.into_iter().filter(is_trusted).collect())
 }
 

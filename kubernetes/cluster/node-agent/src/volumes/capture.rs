@@ -121,7 +121,8 @@ fn judge(
         Err(error @ VolumeError::NoSpace(_)) => error.to_string(),
         Err(error) => return Err(error),
     };
-    Ok(Captured::new(Protection::None, Some(format!("it predates any pre hook, and lacks its dump: {cause}"))))
+    let doubt = format!("it was read while its pods were writing, and lacks what they wrote afterwards: {cause}");
+    Ok(Captured::new(Protection::None, Some(doubt)))
 }
 
 #[cfg(test)]
@@ -134,9 +135,8 @@ mod tests {
         for paused in [unpinned, Err(VolumeError::NoSpace("/a".into())), Err(VolumeError::TooSlow(Duration::ZERO))] {
             assert!(matches!(judge(paused, None), Ok(Captured { consistency: Consistency::None, doubt: Some(_) })));
         }
-        assert!(
-            judge(Err(VolumeError::TooSlow(Duration::ZERO)), None).unwrap().doubt.unwrap().contains("lacks its dump")
-        );
+        let doubt = judge(Err(VolumeError::TooSlow(Duration::ZERO)), None).unwrap().doubt.unwrap();
+        assert!(doubt.contains("lacks what they wrote afterwards"), "{doubt}");
         let hook = VolumeError::Hook { pod: "db".into(), phase: "pre", cause: "exit code 1".into() };
         assert!(judge(Err(hook), None).is_err() && judge(Err(VolumeError::Interrupted), None).is_err());
     }

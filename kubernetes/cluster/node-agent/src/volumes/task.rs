@@ -309,7 +309,7 @@ impl Runner {
                 warn!(
                     volume = name,
                     ?common,
-                    "the claims of a pod cannot be copied at one moment; copying each by itself"
+                    "the claims of a pod cannot be backed up at one moment; backing up each by itself"
                 );
                 capture::run(&[volume], std::slice::from_mut(&mut backup), true).await.map_err(uploaded)
             } else {
@@ -390,7 +390,7 @@ impl Runner {
             warn!(volume = task.volume, ?left_out, "the file system does not support some extended attributes");
         }
         for path in &lost {
-            warn!(volume = task.volume, ?path, "the copy of a file or directory is damaged");
+            warn!(volume = task.volume, ?path, "the backup of a file or directory is damaged");
         }
         let names = || describe(&anyhow::anyhow!("{} ({} in all)", lost.join(", "), lost.len()));
         Ok((scratch, (!lost.is_empty()).then(names)))

@@ -16,10 +16,9 @@ use crate::serving::{self, read_file, read_key_pair};
 
 flags::declare! {
     pub const FLAGS = {
-        /// The authorities for client certificates. A certificate's common name is the user, its organizations the
-        /// groups.
+        /// The CAs for client certificates. A certificate's common name is the user, its organizations the groups.
         CLIENT_CA_FILE: Option<PathBuf> = "client-ca-file";
-        /// The authority that verifies the kubelets' serving certificates.
+        /// The CA that verifies the kubelets' serving certificates.
         KUBELET_CA: Option<PathBuf> = "kubelet-certificate-authority";
         /// The client certificate for requests to kubelets.
         KUBELET_CLIENT_CERTIFICATE: Option<PathBuf> = "kubelet-client-certificate";
@@ -31,7 +30,7 @@ flags::declare! {
         PROXY_CLIENT_KEY_FILE: Option<PathBuf> = "proxy-client-key-file";
         /// The common names that a front proxy's certificate may have. By default any.
         ALLOWED_NAMES: Vec<String> = "requestheader-allowed-names";
-        /// The authority for front proxies, which pass the user in request headers.
+        /// The CA for front proxies, which pass the user in request headers.
         REQUESTHEADER_CA_FILE: Option<PathBuf> = "requestheader-client-ca-file";
         /// The prefixes of the headers in which a front proxy passes the user's extra attributes.
         EXTRA_HEADERS_PREFIX: Vec<String> = "requestheader-extra-headers-prefix";

@@ -121,7 +121,7 @@ pub const ALL: &[Descriptor] = &[
         match Signer::new(certificate, key, options.certificates.signing_duration) {
             Ok(signer) => Some(Box::new(signer)),
             Err(error) => {
-                tracing::error!(%error, "the authority that signs certificates cannot be used");
+                tracing::error!(%error, "the CA that signs certificates cannot be used");
                 None
             }
         }

@@ -22,7 +22,7 @@ pub enum Error {
     UnknownController(String),
     #[error("the service account key cannot be used: {0}")]
     ServiceAccountKey(KeyError),
-    #[error("the authority that signs certificates cannot be used: {0}")]
+    #[error("the CA that signs certificates cannot be used: {0}")]
     Signer(pki::Error),
     #[error(transparent)]
     Cidr(CidrError),

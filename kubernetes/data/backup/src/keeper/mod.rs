@@ -278,7 +278,7 @@ async fn run(settings: Settings, destination: Destination, first_save: Cancellat
         work.is_current.store(true, Ordering::Relaxed);
         let promoted = async || membership::identity::promotion(&membership::connect(&data_dir)?).await;
         while let Err(error) = promoted().await {
-            tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
+            tracing::debug!("cannot tell whether this cluster is a test restore: {error:#}");
             // Backoff: a store that fails sends no event when it works again.
             sleep(EXPIRY_INTERVAL).await;
         }
@@ -498,7 +498,7 @@ impl Work {
         sleep(READ_BACK_DELAY).await;
         loop {
             if let Err(error) = self.read_back(stop).await {
-                tracing::error!("the backups cannot be read back: {error:#}");
+                tracing::error!("the backups cannot be verified: {error:#}");
                 sleep(READ_BACK_RETRY).await;
             } else {
                 sleep(DAY).await;

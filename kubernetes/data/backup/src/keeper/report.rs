@@ -11,7 +11,7 @@ pub static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
 });
 
 pub static READ_BACK: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let help = "When the backup was last read back without damage; 0 if not since the start.";
+    let help = "When the backup was last verified without damage; 0 if not since the start.";
     prometheus::register_int_gauge_vec!("rudder_backup_read_back_timestamp_seconds", help, &["target"]).unwrap()
 });
 

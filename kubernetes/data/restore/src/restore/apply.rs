@@ -72,7 +72,7 @@ pub async fn run(mut plan: Plan, options: &Options, staging: &Staging, stop: &Ca
     recorded.map_err(|error| anyhow!("the cluster is restored and can be started, but {error:#}"))?;
     if plan.replacement.succession.purpose == Purpose::Trial || original_target::is_trial(&data_dir) {
         println!(
-            "The trial is restored, with this machine as its only server.\n\
+            "The test restore is complete, with this machine as its only server.\n\
              Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Its pods can reach what the\n\
              original's reach, so keep it on a separate network while the original is in use.\n\
              It writes no backups to the original's target, and does not call the original's workers. If it is to stay\n\

@@ -90,7 +90,7 @@ pub async fn open_backups(options: &Options) -> anyhow::Result<Collection> {
     if options.source.from_server.is_none() && !is_rollback_of_trial && !backups.series.iter().all(is_of_trial) {
         for series in backups.series.extract_if(.., |series| is_of_trial(series)) {
             let name = series::name(&series.dir);
-            println!("The backups of a trial are left out. `--from-server {name}` would restore them.");
+            println!("The backups of a test restore are left out. `--from-server {name}` would restore them.");
         }
     }
     Ok(backups)

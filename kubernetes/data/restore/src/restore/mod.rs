@@ -41,7 +41,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
 
-    /// How long after the start a node may stay silent before its volumes get their copies on another, or 'forever'.
+    /// How long after the start a node may stay silent before its volumes are restored on another, or 'forever'.
     /// [default: until its Node is deleted]
     #[arg(long, value_name = "DURATION", value_parser = recovery::parse_grace)]
     wait_for_nodes: Option<Grace>,
@@ -51,11 +51,11 @@ pub struct Options {
     dry_run: bool,
 
     /// Replaces the original cluster: its servers stop for good, and its backups are continued. Without it, a restore
-    /// anywhere but on one of the cluster's servers is a trial, which leaves the original and its backups alone.
+    /// anywhere but on one of the cluster's servers is a test restore, which leaves the original and its backups alone.
     #[arg(long)]
     replace: bool,
 
-    /// Restores although the cluster still runs on other servers. Without --replace, the restore is a trial.
+    /// Restores although the cluster still runs on other servers. Without --replace, it is a test restore.
     #[arg(long)]
     force: bool,
 

@@ -144,7 +144,7 @@ impl Plan {
 
     fn describe(&self) -> String {
         let name = |lineage: &Lineage| {
-            lineage.branch().map_or_else(|| "the original cluster".to_owned(), |id| format!("the trial {id}"))
+            lineage.branch().map_or_else(|| "the original cluster".to_owned(), |id| format!("the test restore {id}"))
         };
         let replaced = name(&self.replacement.succession.lineage);
         match self.replacement.succession.purpose {
@@ -153,7 +153,7 @@ impl Plan {
                 format!("This restore REPLACES {replaced}.{}", self.describe_former_servers())
             }
             Purpose::Trial => format!(
-                "This restore is a TRIAL: it does not stop {}, and only reads its backups.\n\
+                "This is a TEST RESTORE: it does not stop {}, and only reads its backups.\n\
                  If that cluster is lost or given up, restore with --replace instead: its servers then cannot come back \
                  as a second cluster, and its backups are continued and expire.",
                 name(&self.backup.lineage)
@@ -167,7 +167,7 @@ impl Plan {
         } else if self.replacement.succession.is_own {
             String::new()
         } else if !self.original_target.is_empty() {
-            " Its servers are not told, since a trial writes nothing to its original's target.".into()
+            " Its servers are not told, since a test restore writes nothing to its original's target.".into()
         } else {
             " Without --backup-s3 or --backup-dir its servers are not told.".into()
         };
@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn the_machine_and_the_flags_decide_between_a_trial_and_a_replacement() {
         for (flags, is_server, said) in [
-            ("", false, "is a TRIAL"),
-            ("--force", true, "is a TRIAL"),
+            ("", false, "is a TEST RESTORE"),
+            ("--force", true, "is a TEST RESTORE"),
             ("--replace", false, "where that is recorded: /backups."),
             ("", true, "still run or cannot be reached: peer."),
             ("--replace --force", true, "Its other servers stop for good"),

@@ -67,7 +67,7 @@ impl Recovery {
             && let Err(error) = Handle::current().block_on(self.copies.check(copy))
         {
             finding.notes.push(format!(
-                "WARNING: this copy cannot be restored: {error:#}; `rudder volume restore` gives what is readable"
+                "WARNING: this backup cannot be restored: {error:#}; `rudder volume restore` gives what is readable"
             ));
             finding.has_problem = true;
         }
@@ -95,7 +95,7 @@ impl Recovery {
         let partners: Vec<Volume> = volume.partners().filter_map(stored).collect();
         partners.iter().chain([volume]).for_each(|one| self.copies.keep_to_line(one));
         let listed = self.copies.has_target().then(|| {
-            progress::line(&format!("Reading the copies of {}/{}", volume.namespace, volume.claim));
+            progress::line(&format!("Reading the backups of {}/{}", volume.namespace, volume.claim));
             Handle::current().block_on(self.copies.of(&volume.name))
         });
         let shared = (!partners.is_empty()).then(|| {
@@ -118,8 +118,8 @@ impl Recovery {
                 if let Some(newest) = copy.as_ref().filter(|newest| newest.snapshot != shared.snapshot) {
                     let time = Time { unix_ms: newest.time.saturating_mul(1000) };
                     notes.push(format!(
-                        "WARNING: its copy of {time} is not used, since the other claims of its pod have none of that \
-                         moment: `rudder volume restore {} --to {time}` takes it",
+                        "WARNING: its backup of {time} is not used, since the other claims of its pod have none of \
+                         that moment: `rudder volume restore {} --to {time}` takes it",
                         volume.argument()
                     ));
                 }
@@ -131,9 +131,9 @@ impl Recovery {
             _ => {}
         }
         let problem = match listed {
-            Some(Err(error)) => Some(format!("WARNING: its copies cannot be read: {error:#}")),
+            Some(Err(error)) => Some(format!("WARNING: its backups cannot be read: {error:#}")),
             Some(Ok(all)) if all.is_empty() && choice::recorded(volume).is_some() => {
-                Some("WARNING: it was copied, but these backups have none of its copies".into())
+                Some("WARNING: it was backed up, but none of its backups were found".into())
             }
             _ => None,
         };
@@ -144,7 +144,9 @@ impl Recovery {
         notes.extend(is_uncopied.then(|| "WARNING: its data is lost unless that node still has it".into()));
         notes.extend(copy.as_ref().and_then(|copy| self.copies.warning(&volume.name, copy, moment)));
         match listed {
-            None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
+            None if copy.is_some() => {
+                notes.push("not checked, since no place with backups of volumes was given".into())
+            }
             Some(Ok(all)) if copy.is_none() && !all.is_empty() => {
                 let namespace = &volume.namespace;
                 let claim = &volume.claim;
@@ -161,30 +163,32 @@ pub fn print(findings: &[Finding], grace: Grace, moment: Time) {
     let mut lines: Vec<String> = findings.iter().map(|finding| finding.line(moment)).collect();
     lines.sort();
     if !lines.is_empty() {
-        println!("The copies of the claims' data:\n  {}", lines.join("\n  "));
+        println!("The backups of the claims' data:\n  {}", lines.join("\n  "));
     }
     if findings.iter().any(|finding| finding.copy.is_some()) {
         let lost = match grace {
-            Grace::UntilDeleted => "A claim waits for its node; if you delete that Node, another gets the copy".into(),
+            Grace::UntilDeleted => {
+                "A claim waits for its node; if you delete that Node, another gets the backup".into()
+            }
             Grace::Seconds(seconds) => {
                 format!("If a node has not reported {seconds} s after the start, another gets its claims")
             }
             Grace::Forever => "The claims of a lost node wait for `rudder volume restore --node`".into(),
         };
         println!(
-            "A claim keeps its present data, also if it was moved or restored since. It gets this OLDER copy only if \
+            "A claim keeps its present data, also if it was moved or restored since. It gets this OLDER backup only if \
                  that data is gone. {lost}.\n\
-                 Start the server with the --backup-dir or --backup-s3 that has the copies, and their passphrase."
+                 Start the server with the --backup-dir or --backup-s3 that has these backups, and their passphrase."
         );
     }
 }
 
 impl Finding {
     fn line(&self, moment: Time) -> String {
-        let copy = self.copy.as_ref().map_or("NO copy".into(), |copy| {
+        let copy = self.copy.as_ref().map_or("NO backup".into(), |copy| {
             let age = (moment.unix_ms / 1000).saturating_sub(copy.time).max(0);
             let time = Time { unix_ms: copy.time.saturating_mul(1000) };
-            format!("a copy of {time}, {} old at that moment", human_duration(age))
+            format!("a backup of {time}, {} old at that moment", human_duration(age))
         });
         let notes: String = self.notes.iter().flat_map(|note| ["; ", note.as_str()]).collect();
         format!("{} on node {}: {copy}{notes}", self.claim, self.node)
@@ -237,9 +241,9 @@ mod tests {
     fn a_volume_gets_the_newest_copy_of_the_moment_or_the_reason_why_not() {
         for (listed, said) in [
             (Ok(vec![50, 100, 200]), "50s old"),
-            (Ok(vec![200]), "NO copy; it has a later one"),
-            (Ok(Vec::new()), "NO copy; WARNING: its data is lost unless"),
-            (Err(anyhow::anyhow!("wrong passphrase")), "WARNING: its copies cannot be read: wrong passphrase"),
+            (Ok(vec![200]), "NO backup; it has a later one"),
+            (Ok(Vec::new()), "NO backup; WARNING: its data is lost unless"),
+            (Err(anyhow::anyhow!("wrong passphrase")), "WARNING: its backups cannot be read: wrong passphrase"),
         ] {
             let line = plan(listed);
             assert!(line.contains(said), "{line}");

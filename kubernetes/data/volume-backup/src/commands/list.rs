@@ -60,7 +60,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         .filter(|volume| nodes(volume).iter().any(|node| is_wanted(Some(&volume.namespace), node)));
     let mut rows: Vec<_> = volumes.map(|volume| row(volume, &inventory, interval, now)).collect();
     rows.sort();
-    table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST COPY", "SIZE", "CONSISTENCY", "STATE"], &rows);
+    table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST BACKUP", "SIZE", "CONSISTENCY", "STATE"], &rows);
 
     let mut notes = BTreeSet::new();
     for stored in &inventory.stored {

@@ -36,9 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Shows each claim's node, its last copy, what is under way, and the generations that no claim uses.
+    /// Shows each claim's node, its last backup, what is under way, and the generations that no claim uses.
     List(list::Options),
-    /// Copies a claim's data to the backups now, with the other claims of its pods, and waits for that.
+    /// Backs up a claim's data now, with the other claims of its pods, and waits for that.
     Backup(ClaimOptions),
     /// Lists a claim's backups, oldest first.
     Backups(restore::ListOptions),
@@ -121,13 +121,13 @@ async fn back_up(options: &ClaimOptions) -> anyhow::Result<()> {
 
 /// Waits until a volume, given as it was before, has answered the request that `asked` has got.
 async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow::Result<()> {
-    let _step = Step::begin(&format!("Copying {} on node {}", before.claim, before.home.node));
+    let _step = Step::begin(&format!("Backing up {} on node {}", before.claim, before.home.node));
     loop {
         let volume = poll(client, &before.name).await?;
         ensure!(volume.is_bound, "the claim {} was deleted", volume.claim);
         let is_due = volume.backups.request == asked.backups.request;
         if let Some(error) = volume.backups.error.filter(|_| !is_due) {
-            bail!("{} was not copied: {error}", volume.claim);
+            bail!("{} was not backed up: {error}", volume.claim);
         }
         let is_answered = !is_due && volume.backups.last != before.backups.last;
         ensure!(
@@ -138,9 +138,13 @@ async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow:
         if let Some(last) = volume.backups.last.filter(|_| is_answered) {
             let id = short_id(&last.snapshot);
             let size = size(last.bytes);
-            println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());
+            println!(
+                "{} is backed up: snapshot {id}, {size}, consistency: {}",
+                volume.claim,
+                last.consistency.as_str()
+            );
             if let Some(doubt) = &last.doubt {
-                println!("WARNING: the copy may be inconsistent: {doubt}");
+                println!("WARNING: the backup may be inconsistent: {doubt}");
             }
             return Ok(());
         }

@@ -28,7 +28,7 @@ pub fn describe(volume: &Volume) -> Option<String> {
     };
     let step = match transfer.phase {
         Phase::Preparing if is_move && volume.backups.is_queued => {
-            "waiting until no other replica is being copied".into()
+            "waiting until no other replica is being backed up".into()
         }
         Phase::Preparing if is_move => format!("copying on {home} while the pods run"),
         Phase::Preparing => format!("downloading on {to}"),
@@ -81,8 +81,8 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
         println!("{} is {done}, and on node {} now.", volume.claim, volume.home.node);
         failures.extend(volume.backups.incomplete.as_ref().map(|files| {
             format!(
-                "the copy of {} is damaged, so these files are incomplete: {files}. The node's log names each; --to \
-                 takes another copy",
+                "the backup of {} is damaged, so these files are incomplete: {files}. The node's log names each; --to \
+                 takes another backup",
                 volume.claim
             )
         }));

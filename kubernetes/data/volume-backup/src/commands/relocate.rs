@@ -103,7 +103,7 @@ async fn check(
     cluster.working_node(&volume.home.node).with_context(|| {
         let namespace = &volume.namespace;
         let claim = &volume.claim;
-        format!("if its node is lost, `rudder volume restore -n {namespace} {claim} --node {to}` uses the last copy")
+        format!("if its node is lost, `rudder volume restore -n {namespace} {claim} --node {to}` uses the last backup")
     })?;
     cluster.check_controllers(volume)?;
     ask(client, volume, &volume.home.node).await?;

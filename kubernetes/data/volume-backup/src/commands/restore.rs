@@ -47,7 +47,7 @@ pub struct Options {
     /// The name of a PersistentVolumeClaim.
     claim: String,
 
-    /// Takes the newest consistent copy at this moment: '10 minutes ago' or 2026-11-21T18:00:00Z.
+    /// Takes the newest consistent backup at this moment: '10 minutes ago' or 2026-11-21T18:00:00Z.
     #[arg(long, value_name = "TIME", default_value = "newest", value_parser = moment::parse)]
     to: Goal,
 
@@ -75,11 +75,11 @@ pub struct Options {
     #[arg(long)]
     together: bool,
 
-    /// Takes the newest copy even if it may be inconsistent.
+    /// Takes the newest backup even if it may be inconsistent.
     #[arg(long)]
     allow_inconsistent: bool,
 
-    /// Restores what is readable of a damaged copy. Lost parts of files become zeros.
+    /// Restores what is readable of a damaged backup. Lost parts of files become zeros.
     #[arg(long)]
     allow_incomplete: bool,
 
@@ -177,7 +177,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         for rival in &volume.generations.rivals {
             let node = printable(&rival.node);
             let choose = format!("rudder volume choose {} {}", volume.argument(), rival.generation.id);
-            println!("WARNING: node {node} may have newer data than this copy. `{choose}` takes that instead.");
+            println!("WARNING: node {node} may have newer data than this backup. `{choose}` takes that instead.");
         }
         let with = volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
         let transfer = Transfer::new(volume, id, source, to);
@@ -202,7 +202,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     }
     let finished = progress::finish(&client, begun, "restored").await;
     if finished.is_err() && volumes.len() > 1 {
-        eprintln!("The claims may be of different moments now: repeat the command, with --to for the same copies.");
+        eprintln!("The claims may be of different moments now: repeat the command, with --to for the same backups.");
     }
     finished
 }
@@ -214,14 +214,14 @@ fn claims(volumes: &[&Volume]) -> String {
 /// Says how old the copy is, and what is known against it.
 async fn announce(copies: &Copies, volume: &Volume, copy: &Chosen, options: &Options, moment: i64) {
     let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
-    println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
+    println!("The backup of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
     if let Some(warning) = copies.warning(&volume.name, copy, options.backup.as_ref().map_or(moment, |_| copy.time)) {
         println!("{warning}");
     }
     if copies.has_target()
         && let Err(error) = copies.check(copy).await
     {
-        println!("WARNING: only a part of this copy may be readable: {error:#}");
+        println!("WARNING: only a part of this backup may be readable: {error:#}");
     }
 }
 
@@ -287,7 +287,7 @@ async fn choose(copies: &Copies, volumes: &[&Volume], moment: i64) -> anyhow::Re
             volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
         let copy = copies.together(&volume.name, &partners, moment).await?;
         chosen.push(
-            copy.with_context(|| format!("{claims} share a pod, but no copies of one moment are known: {cure}"))?,
+            copy.with_context(|| format!("{claims} share a pod, but no backups of one moment are known: {cure}"))?,
         );
     }
     Ok(chosen)
@@ -297,11 +297,12 @@ async fn choose_alone(copies: &Copies, volume: &Volume, moment: i64) -> anyhow::
     let claim = &volume.claim;
     if !copies.has_target() {
         let recorded = choice::recorded(volume).filter(|copy| copy.time <= moment);
-        return recorded.with_context(|| format!("no such copy of {claim} is known: give --backup-dir or --backup-s3"));
+        return recorded
+            .with_context(|| format!("no such backup of {claim} is known: give --backup-dir or --backup-s3"));
     }
     let all = copies.candidates(&volume.name, moment).await?;
     choice::choose(&all, choice::recorded(volume), moment).with_context(|| match all.first() {
-        Some(oldest) => format!("{claim} has no copy at that moment; its oldest is of {}", time::format(oldest.time)),
-        None => format!("{claim} has no copy"),
+        Some(oldest) => format!("{claim} has no backup at that moment; its oldest is of {}", time::format(oldest.time)),
+        None => format!("{claim} has no backup"),
     })
 }

@@ -78,7 +78,7 @@ pub fn together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], moment: i64) -
 
 /// Like [`together`], but it fails if any of the volumes has a much later copy. So all of them get the same answer.
 pub fn recently_together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], moment: i64) -> anyhow::Result<Chosen> {
-    let shared = together(own, partners, moment).context("they have no copies of one moment")?;
+    let shared = together(own, partners, moment).context("they have no backups of one moment")?;
     let tag = own.iter().find(|copy| copy.snapshot == shared.snapshot).and_then(|copy| copy.moment.as_deref());
     let lag_of = |copies: &[VolumeCopy]| {
         let common = copies.iter().find(|copy| copy.moment.as_deref() == tag)?;
@@ -87,7 +87,7 @@ pub fn recently_together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], momen
     let lag = partners.iter().map(Vec::as_slice).chain([own]).filter_map(lag_of).max().unwrap_or(0);
     ensure!(
         lag <= LAG_SECONDS_MAX,
-        "each gets its newest copy, since their last common moment is {} older (`rudder volume restore --together \
+        "each gets its newest backup, since their last common moment is {} older (`rudder volume restore --together \
          --to TIME` goes back to it)",
         human_duration(lag)
     );
@@ -128,12 +128,14 @@ pub fn warning(copies: &[VolumeCopy], copy: &Chosen, moment: i64) -> Option<Stri
     if copy.may_be_inconsistent {
         let sound = last_consistent(copies, copy.time).filter(|sound| sound.snapshot != copy.snapshot);
         let cure = sound.map_or(String::new(), |sound| format!("; `{}` takes the last consistent one", command(sound)));
-        return Some(format!("WARNING: this copy may be inconsistent, since its pods were writing{cure}"));
+        return Some(format!("WARNING: this backup may be inconsistent, since its pods were writing{cure}"));
     }
     let newest = copies.iter().rfind(|other| other.time.unix_timestamp() <= moment)?;
     newest.may_be_inconsistent.then(|| {
         let command = command(newest);
-        format!("WARNING: a newer copy may be inconsistent, and is not used; `{command} --allow-inconsistent` takes it")
+        format!(
+            "WARNING: a newer backup may be inconsistent, and is not used; `{command} --allow-inconsistent` takes it"
+        )
     })
 }
 
@@ -162,7 +164,7 @@ mod tests {
         let mut all = copies(&[(5, "a"), (10, "sound"), (limit, "b"), (limit + 1, "c")]);
         all.iter_mut().for_each(|copy| copy.may_be_inconsistent = copy.snapshot != "sound");
         for (moment, snapshot, said) in [
-            (5, "a", "this copy may be inconsistent"),
+            (5, "a", "this backup may be inconsistent"),
             (limit, "sound", "--allow-inconsistent"),
             (limit + 1, "c", "--to 1970-01-01T00:00:10Z"),
         ] {
@@ -181,8 +183,8 @@ mod tests {
         for (own, other) in [(&data, &log), (&log, &data)] {
             let at = |moment| recently_together(own, std::slice::from_ref(other), moment);
             assert_eq!(at(limit).unwrap().snapshot, "a");
-            assert!(at(limit + 1).unwrap_err().to_string().contains("each gets its newest copy"));
-            assert!(at(11).unwrap_err().to_string().contains("no copies of one moment"));
+            assert!(at(limit + 1).unwrap_err().to_string().contains("each gets its newest backup"));
+            assert!(at(11).unwrap_err().to_string().contains("no backups of one moment"));
         }
     }
 

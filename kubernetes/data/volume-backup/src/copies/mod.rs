@@ -119,7 +119,7 @@ impl Copies {
         if !named.has_target()
             && let Err(error) = own.of(volume).await
         {
-            eprintln!("Only the last copy is known, since the server's target cannot be read: {error:#}");
+            eprintln!("Only the last backup is known, since the server's target cannot be read: {error:#}");
             return Ok(named);
         }
         Ok(own)
@@ -165,7 +165,7 @@ impl Copies {
                 }
                 // An original's repositories do not follow a trial's passphrase, and their copies are the older ones.
                 Err(error) if *until < i64::MAX && !all.is_empty() => {
-                    eprintln!("WARNING: the copies from before the trial are left out: {error:#}");
+                    eprintln!("WARNING: the backups from before the test restore are left out: {error:#}");
                 }
                 Err(error) => return Err(error),
             }
@@ -252,14 +252,14 @@ impl Copies {
         let files = RepositoryFiles::new(target, volume);
         let stored: Vec<i64> = files.listed(FileKind::Snapshot).await?.iter().map(|(_, file)| file.modified).collect();
         let (Some(first), Some(last)) = (stored.iter().min(), stored.iter().max()) else {
-            return Ok("  volume without a copy yet\n".into());
+            return Ok("  volume without a backup yet\n".into());
         };
         ensure!(files.config().await?.is_some(), restic::Error::Damaged("the file `config` is missing".into()));
         let mebibytes = files.listed(FileKind::Pack).await?.iter().map(|(_, file)| file.bytes).sum::<u64>() as f64
             / f64::from(1 << 20);
         let first = format(Time::from_unix_timestamp(*first)?);
         let last = format(Time::from_unix_timestamp(*last)?);
-        let copies = if stored.len() == 1 { "copy" } else { "copies" };
+        let copies = if stored.len() == 1 { "backup" } else { "backups" };
         let mut text = format!("  volume with {} {copies} from {first} to {last}, {mebibytes:.1} MiB\n", stored.len());
         if verifies {
             progress::line(&format!("Verifying {}", files.place()));
@@ -282,7 +282,7 @@ impl Copies {
         let snapshots = repository.snapshots().await?;
         ensure!(!snapshots.is_empty(), restic::Error::Damaged("all files in snapshots/ are damaged".into()));
         for id in stored.keys().filter(|id| snapshots.iter().all(|snapshot| snapshot.id != **id)) {
-            eprintln!("WARNING: the copy {id:.8} in {} cannot be read, and is left out", files.place());
+            eprintln!("WARNING: the backup {id:.8} in {} cannot be read, and is left out", files.place());
         }
         let copies = snapshots.into_iter().filter_map(|snapshot| {
             let claimed = snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -263,7 +263,7 @@ impl Endpoint {
             server.change(name, |volume| volume.set_repository(Some(id.clone()))).await?;
             if wanted.recorded.is_some() {
                 let place = &server.repositories.target.place;
-                server.warn(name, "VolumeBackupsLost", &format!("{place} no longer has the former copies"));
+                server.warn(name, "VolumeBackupsLost", &format!("{place} no longer has the former backups"));
             }
         }
         Ok(Some(Repository { id, key: opened.key }))
@@ -278,7 +278,7 @@ impl Endpoint {
         // A volume that does not fit must leave room for the others.
         let is_full = outcome.failure() == Some(Failure::TargetFull);
         if is_full && let Err(error) = expiry::discard_first_upload(&self.server, name, node, request).await {
-            tracing::warn!(volume = name, "an unfinished copy stays in the full target: {error:#}");
+            tracing::warn!(volume = name, "an unfinished backup stays in the full target: {error:#}");
         }
         let now = schema::time::now().unix_timestamp();
         let record = |volume: &mut Volume| {
@@ -288,7 +288,7 @@ impl Endpoint {
         };
         let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };
         if let Outcome::BackedUp(BackedUp { doubt: Some(doubt), .. }) = outcome {
-            let message = format!("the copy may be inconsistent: {}", printable(doubt));
+            let message = format!("the backup may be inconsistent: {}", printable(doubt));
             self.server.warn(name, "VolumeBackupInconsistent", &message);
         } else if let Outcome::Failed { error, .. } | Outcome::Uploaded { error, .. } = outcome {
             let reason = match due.action {

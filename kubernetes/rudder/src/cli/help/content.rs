@@ -198,7 +198,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "rudder rotate",
-        "  # Keep the old authority valid while you hand out new kubeconfigs, then finish
+        "  # Keep the old CA valid while you hand out new kubeconfigs, then finish
   rudder rotate authority --keep-old
   rudder rotate authority",
     ),

@@ -21,7 +21,7 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     let printed = old.must(&format!("rudder restore {target} --dry-run"));
     assert!(printed.contains("REPLACES the cluster of this machine"), "{printed}");
 
-    assert!(new.must(&format!("rudder restore {target}")).contains("is a TRIAL"));
+    assert!(new.must(&format!("rudder restore {target}")).contains("is a TEST RESTORE"));
     old.start(&flags).await;
 
     // A rehearsal on a separate network sees the original only by its backups.
@@ -48,10 +48,10 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     old.start(&flags).await;
 
     // A trial becomes the replacement while it runs.
-    old.refused(&format!("rudder backup promote {target}"), "no trial");
+    old.refused(&format!("rudder backup promote {target}"), "not a test restore");
     backed_up(&old, &old.client(), &target, 1).await;
     old.stop().await;
-    assert!(new.must(&format!("rudder restore {target} --from-server {}", old.name())).contains("is a TRIAL"));
+    assert!(new.must(&format!("rudder restore {target} --from-server {}", old.name())).contains("is a TEST RESTORE"));
     new.start(&flags).await;
     new.refused(&format!("rudder backup promote {target}-typo"), "has no backups of this cluster");
     new.must(&format!("test ! -e {SHARED}/backups-typo"));

@@ -48,7 +48,7 @@ pub async fn beside_the_cluster(server: &Machine, drill: &Machine) {
 
     drill.must(&format!("rm -r {SHARED}/drill; cp -r /var/lib/rudder/backups {SHARED}/drill"));
     let restore = format!("rudder restore --dry-run --from /var/lib/rudder/backups --from {SHARED}/drill");
-    assert!(server.must(&restore).contains("The backups of a trial are left out"));
+    assert!(server.must(&restore).contains("The backups of a test restore are left out"));
 
     // The trial of an earlier release is not marked, and neither the later write nor the higher revision tells it.
     server.must(&format!(r#"sed -i 's/,"isTrial":true//' {SHARED}/drill/*/series.json"#));

@@ -40,7 +40,7 @@ pub async fn follows_the_first_server(first: &Machine, second: &Machine) {
     // A trial has the original's store, and this machine has used the original's target.
     let files = || second.must(&format!("find {share} -type f | sort | xargs cksum"));
     let before = files();
-    assert!(second.must("rudder restore --force").contains("is a TRIAL"));
+    assert!(second.must("rudder restore --force").contains("is a TEST RESTORE"));
     second.start("").await;
     write(second, "in-the-trial").await;
     backed_up(second, &second.client(), "", 1).await;

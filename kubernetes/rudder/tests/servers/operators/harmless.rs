@@ -61,7 +61,7 @@ impl Cluster {
     async fn try_restore(&self) {
         let machine = self.new_machine();
         let printed = self.operate(&machine, "rudder restore --force --yes", None).await.unwrap();
-        assert!(printed.contains("is a TRIAL"), "{printed}");
+        assert!(printed.contains("is a TEST RESTORE"), "{printed}");
         machine.start("--config /dev/null --backup=false").await;
         // A start asks for successors at once.
         self.servers[0].stop().await;

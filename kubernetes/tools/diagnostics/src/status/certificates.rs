@@ -30,7 +30,7 @@ pub fn read(machine: &Machine, findings: &mut Vec<Finding>) -> Vec<Certificate> 
     };
     let (renew, replace) = match machine.role {
         Role::Server => {
-            let restart = "restart rudder, which renews them. An authority of your own needs `rudder rotate authority`";
+            let restart = "restart rudder, which renews them. A CA of your own needs `rudder rotate authority`";
             (restart, restart)
         }
         Role::Worker => (

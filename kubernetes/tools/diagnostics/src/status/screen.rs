@@ -118,7 +118,7 @@ fn store(store: &Store) -> String {
 fn backups(report: &Report) -> String {
     let backup = |backup: &Backup| match backup.age_seconds {
         Some(age) => {
-            let read_back = backup.read_back_age_seconds.map(|age| format!(" (read back {} ago)", human_duration(age)));
+            let read_back = backup.read_back_age_seconds.map(|age| format!(" (verified {} ago)", human_duration(age)));
             format!("{} {} ago{}", backup.target, human_duration(age), read_back.unwrap_or_default())
         }
         None => format!("{} none since the start", backup.target),
@@ -133,11 +133,11 @@ fn backups(report: &Report) -> String {
 }
 
 fn volumes(volumes: &Volumes) -> String {
-    let mut text = format!("{} of {} have a copy", volumes.copied, volumes.claims);
+    let mut text = format!("{} of {} have a backup", volumes.copied, volumes.claims);
     text.extend(volumes.oldest_age_seconds.map(|age| format!(", the oldest from {} ago", human_duration(age))));
     match volumes.read_back_age_seconds {
-        Some(age) => text += &format!("; {} read back in the last {}", volumes.read_back, human_duration(age)),
-        None if volumes.copied > 0 => text += "; none read back yet",
+        Some(age) => text += &format!("; {} verified in the last {}", volumes.read_back, human_duration(age)),
+        None if volumes.copied > 0 => text += "; none verified yet",
         None => {}
     }
     if volumes.interval_seconds == 0 {

@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn each_claim_of_a_list_is_a_problem() {
         let checks = overdue(2);
-        let problem = |claim| format!("{claim}|claims without a recent copy|claims without a recent copy: {claim}");
+        let problem = |claim| format!("{claim}|claims without a recent backup|claims without a recent backup: {claim}");
         assert_eq!(checks.problems(), ["a/0", "a/1"].map(problem));
         assert_eq!(checks.findings.len(), 1);
         assert!(checks.has_examined(Check::VOLUME_BACKUPS, "a/2"));

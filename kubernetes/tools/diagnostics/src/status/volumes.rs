@@ -25,29 +25,29 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
     let separate = claims("rudder_volume_backup_separate");
     if !overdue.is_empty() {
         findings.push(Finding::warning(
-            format!("claims without a recent copy: {}", names(&overdue)),
+            format!("claims without a recent backup: {}", names(&overdue)),
             "`kubectl describe pvc` shows the cause, unless the claim's node is down",
         ));
     }
     if !separate.is_empty() {
         findings.push(Finding::warning(
-            format!("claims that share a pod, but were not copied at one moment: {}", names(&separate)),
+            format!("claims that share a pod, but were not backed up at one moment: {}", names(&separate)),
             "raise the pod's rudder.io/backup-freeze, or free space on its node; the node's log has the cause. At most \
-             16 claims are copied together",
+             16 claims are backed up together",
         ));
     }
     let inconsistent = claims("rudder_volume_backup_inconsistent");
     if !inconsistent.is_empty() {
         findings.push(Finding::warning(
-            format!("claims whose last copy may be inconsistent: {}", names(&inconsistent)),
-            "`rudder volume list` shows the cause and the cure",
+            format!("claims whose last backup may be inconsistent: {}", names(&inconsistent)),
+            "`rudder volume list` shows the cause and the fix",
         ));
     }
     let damaged = claims("rudder_volume_backup_damaged");
     if !damaged.is_empty() {
         findings.push(Finding::warning(
-            format!("claims whose copies are damaged: {}", names(&damaged)),
-            "`rudder volume backup -n NAMESPACE CLAIM` makes a sound one once the servers have read the copies back, \
+            format!("claims whose backups are damaged: {}", names(&damaged)),
+            "`rudder volume backup -n NAMESPACE CLAIM` makes a sound one once the servers have verified the backups, \
              which begins within an hour. A claim that `rudder volume list` shows as recovering first needs `rudder \
              volume restore` with an earlier --to or --allow-incomplete",
         ));
@@ -78,8 +78,8 @@ pub(super) fn without_node(metrics: &str, exists: impl Fn(&str) -> bool) -> Opti
     (!lost.is_empty()).then(|| {
         Finding::warning(
             format!("claims whose node does not exist: {}", names(&lost)),
-            "join that machine again, or take the copy with `rudder volume restore -n NAMESPACE CLAIM --node NODE`. \
-             `rudder volume list` shows whether there is one",
+            "join that machine again, or restore the backup with `rudder volume restore -n NAMESPACE CLAIM --node \
+             NODE`. `rudder volume list` shows whether there is one",
         )
     })
 }
@@ -156,7 +156,7 @@ rudder_volume_backup_damaged{claim=\"shop/web\"} 1
         let volumes = read(metrics, &mut findings).unwrap();
         assert_eq!((volumes.claims, volumes.copied, volumes.interval_seconds), (2, 1, 3600));
         assert_eq!(volumes.overdue, ["shop/db"]);
-        assert!(findings[0].render("").contains("claims without a recent copy: shop/db"));
+        assert!(findings[0].render("").contains("claims without a recent backup: shop/db"));
         assert!(volumes.read_back == 1 && volumes.read_back_age_seconds.is_some());
         assert!(findings[1].render("").contains("damaged: shop/web"));
         assert!(read("", &mut findings).is_none());
@@ -180,6 +180,6 @@ rudder_volume_backup_separate{claim=\"shop/log\"} 1
         let mut findings = Vec::new();
         assert_eq!(read(metrics, &mut findings).unwrap().separate, ["shop/data", "shop/log"]);
         assert_eq!(findings.len(), 1);
-        assert!(findings[0].render("").contains("not copied at one moment: shop/data, shop/log"));
+        assert!(findings[0].render("").contains("not backed up at one moment: shop/data, shop/log"));
     }
 }

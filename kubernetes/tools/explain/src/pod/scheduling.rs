@@ -123,7 +123,7 @@ fn held(volume: &PersistentVolume, pod: &Pod) -> Option<Finding> {
         return None;
     }
     let next = format!(
-        "`rudder volume list` shows the progress. If the claim is recovering from a damaged copy, run `rudder volume \
+        "`rudder volume list` shows the progress. If the claim is recovering from a damaged backup, run `rudder volume \
          restore -n {namespace} {name} --node NODE` with an earlier --to or --allow-incomplete."
     );
     Some(Finding::new(UNSCHEDULABLE, format!("The pod waits for the claim {name}: {why}."), next))

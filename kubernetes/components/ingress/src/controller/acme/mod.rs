@@ -42,23 +42,23 @@ enum Failure {
     Api(#[from] Error),
     #[error("the {kind} {NAMESPACE}/{name} is unreadable: restore or delete it")]
     Unreadable { kind: &'static str, name: String },
-    #[error("no CA certificate to check the authority with: set acme-ca, or install the machine's")]
+    #[error("no CA certificate to check the ACME server with: set acme-ca, or install the machine's")]
     NoRoots,
     #[error(transparent)]
     Key(#[from] rcgen::Error),
     #[error(transparent)]
     Authority(#[from] instant_acme::Error),
-    #[error("the authority offers no valid HTTP-01 challenge")]
+    #[error("the CA offers no valid HTTP-01 challenge")]
     Challenge,
     #[error("{0} does not give the challenge's answer")]
     WrongAnswer(SocketAddr),
     #[error("no node can be reached for the challenge")]
     NoAnswer,
-    #[error("the authority has declared the order invalid")]
+    #[error("the CA has declared the order invalid")]
     Invalid,
-    #[error("the authority's certificate is not for this name and key")]
+    #[error("the CA's certificate is not for this name and key")]
     Unusable,
-    #[error("the authority has not finished the order in time")]
+    #[error("the CA has not finished the order in time")]
     Timeout,
 }
 

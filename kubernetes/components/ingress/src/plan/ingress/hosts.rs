@@ -266,7 +266,7 @@ impl<'a> Collector<'a, '_> {
             if is_owner && first.is_none() {
                 host.client = Some(policy);
             } else if first.is_none_or(|(first, _)| first != wanted) {
-                let cause = "only the oldest such Ingress of a named host's owner chooses the authority";
+                let cause = "only the oldest such Ingress of a named host's owner chooses the CA";
                 self.plan.warn(
                     ingress,
                     INVALID,

@@ -97,8 +97,8 @@ impl Data {
                 )
             }
             _ => format!(
-                "the data of volume {name} is gone, and Rudder has no copy of it. --allow-empty goes on with an EMPTY \
-                 volume, or with a claim that you have restored from a backup of your own"
+                "the data of volume {name} is gone, and Rudder has no backup of it. --allow-empty goes on with an \
+                 EMPTY volume, or with a claim that you have restored from a backup of your own"
             ),
         }
     }
@@ -111,13 +111,13 @@ impl Data {
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
             Self::Trashed => format!("with its volume {name}, if that is still in the trash"),
-            Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its COPY of {time}"),
+            Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its BACKUP of {time}"),
             Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
             Self::Displaced(Former::Gone) => format!("it does NOT have its former volume {name}, which is gone"),
             Self::Displaced(former) => format!(
                 "it does NOT have its former volume {name}, which {}: to get that back, stop the claim's pods, delete \
                  the claim, and repeat this command with --at {moment}",
-                if *former == Former::Trashed { "may still be in the trash or have a copy" } else { "still exists" }
+                if *former == Former::Trashed { "may still be in the trash or have a backup" } else { "still exists" }
             ),
             Self::Unlisted => format!("it waits for its volume: `rudder undelete pv/{name}`"),
             Self::Gone => format!("its volume {name} is deleted, so it gets a new, EMPTY one"),

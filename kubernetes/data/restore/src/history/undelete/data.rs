@@ -80,7 +80,7 @@ pub async fn find(client: &Client, past: &Past, stored: &Object, is_removed: boo
                 Data::FromCopy(schema::time::format(Time::from_unix_timestamp(copy.time)?))
             }
             None if is_removed => Data::Gone,
-            None => not_found(format!("it is gone from node {node}, and has no copy")),
+            None => not_found(format!("it is gone from node {node}, and has no backup")),
         },
     };
     Ok(Found { data, check: Some(Check { id: token(), fallback, grace: Grace::Forever, ..Check::default() }) })
@@ -140,7 +140,7 @@ pub async fn await_return(client: &Client, name: &str) -> anyhow::Result<()> {
         if let Some(obstacle) = obstacle {
             bail!(
                 "its data is NOT restored, and its pods wait: {obstacle}. `rudder volume list` shows the state, and \
-                 `rudder volume restore {}` can take another copy or node",
+                 `rudder volume restore {}` can take another backup or node",
                 volume.argument()
             );
         }
@@ -159,14 +159,14 @@ async fn fit_partners(copies: &Copies, volume: &Volume, newest: Chosen) -> Chose
             if shared.snapshot != newest.snapshot {
                 let time = offline::backup::Time { unix_ms: newest.time.saturating_mul(1000) };
                 eprintln!(
-                    "WARNING: {name} does not get its copy of {time}, since the other claims of its pod have none of \
+                    "WARNING: {name} does not get its backup of {time}, since the other claims of its pod have none of \
                      that moment: `rudder volume restore CLAIM --to {time}` takes it"
                 );
             }
             shared
         }
         Err(error) => {
-            eprintln!("WARNING: the copy of {name} may not fit the other claims of its pod: {error:#}");
+            eprintln!("WARNING: the backup of {name} may not fit the other claims of its pod: {error:#}");
             newest
         }
     }

@@ -98,7 +98,7 @@ impl World {
             }
             Undelete => {
                 let (_, printed) = self.command("undelete deploy/writer", Upset::Nothing).await;
-                self.writer.is_backup_announced |= printed.to_lowercase().contains("copy");
+                self.writer.is_backup_announced |= printed.to_lowercase().replace("backups", "").contains("backup");
             }
             RollBackToMoment => {
                 // The moment may lie within an operation.
@@ -235,7 +235,7 @@ impl World {
         let shown: Vec<&str> = printed.lines().filter(|line| !succeeded || line.contains("default/data")).collect();
         println!("        {}: rudder restore {flags}: {}", self.server.name(), shown.join("\n"));
         assert!(succeeded, "the restore is refused");
-        self.writer.is_backup_announced |= printed.contains("a copy of") || printed.contains("a later one");
+        self.writer.is_backup_announced |= printed.contains("a backup of") || printed.contains("a later one");
         self.start_restored().await;
     }
 
