@@ -75,6 +75,7 @@ impl Worker {
                 }
                 Err(_) => {}
             }
+            // Nothing announces that a server or the disk works again.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

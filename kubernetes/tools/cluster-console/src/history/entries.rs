@@ -99,7 +99,9 @@ impl<'a> Entries<'a> {
 
     /// The entries, and the number of changes of the status that are left out.
     pub fn finish(mut self, end: End) -> (Vec<Entry>, usize) {
-        if let (Some(oldest), End::Created | End::Compacted) = (self.oldest.take(), end) {
+        if matches!(end, End::Created | End::Compacted)
+            && let Some(oldest) = self.oldest.take()
+        {
             self.add(oldest, None);
         }
         (self.listed, self.omitted)
