@@ -1,4 +1,7 @@
-//! Backups of directories in restic's format, made with `rustic_core`.
+//! Backups of directories in restic's format.
+//!
+//! `rustic_core` handles keys, reads for a restore, prunes and checks. A backup writes its trees, packs and index files
+//! itself, since rustic's archiver converts every node of a snapshot and passes each between several threads.
 //!
 //! Each operation runs in a child process, the worker, so its memory is returned, and a hung disk, a panic or a hostile
 //! repository costs only that process. The worker has no access to the repository of its own: it asks the parent, which

@@ -21,6 +21,14 @@ impl Id {
     pub fn of(content: &[u8]) -> Self {
         Self(rustic_core::Id::new(Sha256::digest(content).into()))
     }
+
+    /// rustic shows the bytes only as text.
+    pub(crate) fn to_bytes(self) -> [u8; 32] {
+        let hex = self.0.to_hex();
+        let digits = hex.as_bytes();
+        let value = |digit: u8| char::from(digit).to_digit(16).expect("an id has hexadecimal digits") as u8;
+        std::array::from_fn(|byte| value(digits[2 * byte]) << 4 | value(digits[2 * byte + 1]))
+    }
 }
 
 impl fmt::Display for Id {

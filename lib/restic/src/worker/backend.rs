@@ -1,5 +1,5 @@
-//! rustic's view of the storage. It holds snapshots back until they are committed, and saves requests: rustic reads
-//! each blob by itself, and each request may be one to S3.
+//! rustic's view of the storage. It saves requests: rustic reads each blob by itself, and each request may be one to
+//! S3.
 
 use std::{
     cell::RefCell,
@@ -9,7 +9,9 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustic_core::{BytesList, ErrorKind, FileType, ReadBackend, RusticError, RusticResult, WriteBackend};
+use rustic_core::{
+    BytesList, ErrorKind, FileType, ReadBackend, RusticError, RusticResult, WriteBackend, repofile::BlobType,
+};
 
 use super::parent;
 use crate::{
@@ -27,8 +29,6 @@ thread_local! {
 
 #[derive(Default)]
 pub struct Backend {
-    /// The last snapshot that rustic wrote. It can be read, but is not listed.
-    uncommitted: Mutex<Option<(Id, Bytes)>>,
     /// The most recently used is first.
     tree_packs: Mutex<VecDeque<(Id, Bytes)>>,
     /// Each is needed several times, and never changes.
@@ -38,11 +38,16 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Stores the last snapshot that rustic wrote.
-    pub(crate) fn commit_snapshot(&self) -> Id {
-        let (id, content) = self.uncommitted.lock().take().expect("a snapshot is written before it is committed");
-        parent::request(Request::Write(FileKind::Snapshot, id), &[content]);
-        id
+    pub(crate) fn write_pack(&self, id: Id, kind: BlobType, mut content: Vec<u8>) {
+        if kind == BlobType::Tree {
+            // The cache counts lengths.
+            content.shrink_to_fit();
+        }
+        let content = Bytes::from(content);
+        parent::request(Request::Write(FileKind::Pack, id), std::slice::from_ref(&content));
+        if kind == BlobType::Tree {
+            remember(&mut self.tree_packs.lock(), id, content);
+        }
     }
 
     /// Runs `action` while rustic sees only these files of a kind.
@@ -89,7 +94,7 @@ fn remember(packs: &mut VecDeque<(Id, Bytes)>, id: Id, content: Bytes) {
     packs.push_front((id, content));
 }
 
-fn read(kind: FileKind, id: Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
+pub fn read(kind: FileKind, id: Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
     parent::request(Request::Read(kind, id, range), &[])
         .ok_or_else(|| RusticError::new(ErrorKind::Backend, format!("{} does not exist", kind.path(id))))
 }
@@ -153,8 +158,7 @@ impl ReadBackend for Backend {
         if kind == FileKind::Index {
             return self.index_file(id);
         }
-        let uncommitted = self.uncommitted.lock().clone().filter(|snapshot| snapshot.0 == id);
-        uncommitted.map_or_else(|| read(kind, id, None), |snapshot| Ok(snapshot.1))
+        read(kind, id, None)
     }
 
     fn read_partial(
@@ -181,10 +185,6 @@ impl ReadBackend for Backend {
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &rustic_core::Id, is_tree: bool, content: BytesList) -> RusticResult<()> {
         let (kind, id) = file(kind, id);
-        if kind == FileKind::Snapshot {
-            *self.uncommitted.lock() = Some((id, content.slice().concat().into()));
-            return Ok(());
-        }
         parent::request(Request::Write(kind, id), content.slice());
         if kind == FileKind::Pack && is_tree {
             remember(&mut self.tree_packs.lock(), id, content.slice().concat().into());

@@ -1,59 +1,50 @@
-//! The two passes of a backup. Each is a run of rustic's archiver: the first over the live directory, and the second
-//! over the capture, with the first as its parent. Only the last one's snapshot is stored.
+//! The two passes of a backup: the [first](super::scan) over the live directory, and the [second](super::merge) over
+//! what has changed between that and the capture. Only the last one's tree gets a snapshot.
 
 use std::{
-    io::{self, Read},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use rustic_core::{
-    BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticResult,
     jiff::Zoned,
-    repofile::{Node, SnapshotFile},
+    repofile::{SnapshotFile, SnapshotSummary},
 };
 
 use super::{
-    backend::{Backend, damaged},
+    archiver::{Archived, Totals},
+    backend::Backend,
     capture::Capture,
-    files::{self, ROOT_NAME, failed},
-    index::{self, Indexed},
+    files::{self, ROOT_NAME},
+    keys::Open,
     listing::Listing,
-    maintenance::summarize,
-    merge::Merge,
-    parent,
-    walk::{Change, Walk},
+    maintenance::{read_snapshot, read_snapshots, summarize},
+    merge, scan,
+    store::Store,
+    walk::Walk,
 };
-use crate::{
-    error::Error,
-    storage::{FileKind, Id},
-    types::{MasterKey, Snapshot},
-};
+use crate::{error::Error, storage::Id, types::Snapshot};
 
 pub struct Backup {
-    backend: Arc<Backend>,
-    key: MasterKey,
+    store: Store,
     directory: PathBuf,
     staging: OwnedFd,
-    first: FirstPass,
-    capture: Option<Capture>,
-}
-
-struct FirstPass {
+    /// It lacks its tree and its summary.
     snapshot: SnapshotFile,
-    entries: Arc<Listing>,
-    /// The index after it, which has all of the snapshot, and the files that it was read from.
-    repository: Arc<Indexed>,
-    index_files: Vec<(Id, u64)>,
+    start: Zoned,
+    /// The top tree of the first pass, its totals, and what it has seen.
+    root: Id,
+    totals: Totals,
+    listing: Listing,
+    capture: Option<Capture>,
 }
 
 impl Backup {
     pub fn begin(
         backend: &Arc<Backend>,
-        key: MasterKey,
+        repository: &Open,
         directory: &Path,
         staging: &Path,
         tags: Vec<String>,
@@ -61,171 +52,79 @@ impl Backup {
     ) -> Result<Self, Error> {
         let staging = files::open_root(staging)?;
         let mut snapshot = SnapshotFile::default();
+        snapshot.paths.add(format!("/{ROOT_NAME}"));
         tags.into_iter().for_each(|tag| snapshot.tags.add(tag));
-        let pass = |parent| FirstPass::run(backend, &key, directory, snapshot.clone(), parent);
-        let first = match pass(ParentOptions::default().parents(Vec::from_iter(parent.map(|id| id.to_string())))) {
-            // rustic takes an unchanged tree over from the parent snapshot, even if the index has lost it.
-            Err(Error::Damaged(_)) => pass(ParentOptions::default().force(true))?,
-            first => first?,
+        let parent = find_parent(repository, parent, &snapshot)?;
+        snapshot.parent = parent.map(|(id, _)| id.0.into());
+        snapshot.parents = Vec::from_iter(snapshot.parent);
+        let first_pass = || -> Result<_, Error> {
+            let mut store = Store::load(backend, repository)?;
+            let (archived, listing) = scan::run(&store, directory, parent.map(|(_, tree)| tree))?;
+            store.confirm(archived.root, &archived.packs)?;
+            Ok((store, archived, listing))
         };
-        Ok(Self { backend: backend.clone(), key, directory: directory.to_owned(), staging, first, capture: None })
+        let (store, Archived { root, totals, .. }, listing) = match first_pass() {
+            // A prune or a fault may have taken a pack meanwhile. With the present index, its blobs are stored again.
+            Err(Error::Damaged(_)) => first_pass()?,
+            passed => passed?,
+        };
+        let start = snapshot.time.clone();
+        let directory = directory.to_owned();
+        Ok(Self { store, directory, staging, snapshot, start, root, totals, listing, capture: None })
     }
 
     pub fn capture(&mut self, limit: Duration) -> Result<(), Error> {
         self.capture = None;
-        let FirstPass { repository, entries, .. } = &self.first;
-        self.capture = Some(Capture::take(repository, &self.directory, &self.staging, entries, limit)?);
+        self.capture = Some(Capture::take(&self.store.catalog, &self.directory, &self.staging, &self.listing, limit)?);
         Ok(())
     }
 
     pub fn is_unchanged(&mut self) -> Result<bool, Error> {
         let start = Zoned::now();
-        let is_unchanged = Walk::new(&self.directory, self.first.entries.clone())?.next().transpose()?.is_none();
+        let is_unchanged = Walk::new(&self.directory, &self.listing)?.next().transpose()?.is_none();
         if is_unchanged {
-            self.first.snapshot.time = start;
+            self.snapshot.time = start;
         }
         Ok(is_unchanged)
     }
 
     pub fn finish(&mut self, is_captured: bool, tags: Vec<String>) -> Result<Snapshot, Error> {
-        let mut snapshot = self.first.snapshot.clone();
-        self.first.entries = Arc::default();
+        let mut snapshot = self.snapshot.clone();
+        let mut last = Archived { root: self.root, totals: self.totals, packs: Vec::new() };
+        self.listing = Listing::default();
         if let Some(capture) = self.capture.take().filter(|_| is_captured) {
             snapshot.time = capture.time.clone();
             if capture.has_changes {
-                snapshot = self.second_pass(capture, snapshot)?;
+                last = merge::run(&self.store, self.root, self.totals, &capture)?;
             }
         }
-        // The second pass adds to the index, and a prune may have taken from it.
-        if snapshot.tree != self.first.snapshot.tree || parent::list(FileKind::Index) != self.first.index_files {
-            index::require_complete(&index::load(&self.backend, &self.key)?.0, snapshot.tree)?;
-        }
-        (snapshot.parent, snapshot.parents) = (self.first.snapshot.parent, self.first.snapshot.parents.clone());
+        self.store.confirm(last.root, &last.packs)?;
+        snapshot.tree = last.root.0.into();
+        snapshot.summary = Some(summary(&self.start, last.totals));
         tags.into_iter().for_each(|tag| snapshot.tags.add(tag));
-        self.first.repository.save_snapshots(vec![snapshot.clone()]).map_err(damaged)?;
-        Ok(summarize(self.backend.commit_snapshot(), &snapshot))
-    }
-
-    fn second_pass(&self, capture: Capture, mut snapshot: SnapshotFile) -> Result<SnapshotFile, Error> {
-        let unreadable = |error| Error::Failed(format!("cannot read from the staging directory: {error}"));
-        let capture = Arc::new(capture);
-        let directory = self.directory.clone();
-        let changes = capture.changes().map_err(unreadable)?.map(move |change| change.map_err(unreadable));
-        let entries = Merge::new(self.first.repository.clone(), snapshot.tree, changes)?.map(move |entry| {
-            let (path, node, content) = entry?;
-            let capture = capture.clone();
-            let size = node.meta.size;
-            Ok(source_entry(&directory, &path.clone(), node, move || capture.open(path, size, content)))
-        });
-        let parent = ParentOptions::default().parents(vec![Id(*snapshot.id).to_string()]);
-        snapshot.summary = None;
-        archive(&self.first.repository, entries, snapshot, parent)
+        Ok(summarize(self.store.write_snapshot(&snapshot)?, &snapshot))
     }
 }
 
-impl FirstPass {
-    fn run(
-        backend: &Arc<Backend>,
-        key: &MasterKey,
-        directory: &Path,
-        snapshot: SnapshotFile,
-        parent: ParentOptions,
-    ) -> Result<Self, Error> {
-        let listing = Arc::new(Mutex::new(Listing::default()));
-        let listed = listing.clone();
-        let root = directory.to_owned();
-        let present = Walk::new(directory, Arc::default())?.filter_map(|change| match change {
-            Ok(Change::Present(entry)) => Some(Ok(entry)),
-            Ok(Change::Removed(_)) => None,
-            Err(error) => Some(Err(error)),
-        });
-        let entries = present.map(move |entry| {
-            let entry = entry?;
-            listed.lock().add(&entry.path, entry.stamp);
-            let path = entry.path.clone();
-            let node = entry.node.clone();
-            Ok(source_entry(&root, &path, node, move || Ok(Box::new(entry.open_settled()?))))
-        });
-        let (mut repository, mut index_files) = index::load(backend, key)?;
-        let snapshot = archive(&repository, entries, snapshot, parent)?;
-        if parent::list(FileKind::Index) != index_files {
-            drop(repository);
-            (repository, index_files) = index::load(backend, key)?;
-        }
-        index::require_complete(&repository, snapshot.tree)?;
-        let entries = Arc::new(std::mem::take(&mut *listing.lock()));
-        Ok(Self { snapshot, entries, repository: Arc::new(repository), index_files })
-    }
+/// The id and the top tree of the named snapshot, or else of the newest one of the same origin as `new`. A backup does
+/// without one that is missing or damaged.
+fn find_parent(repository: &Open, named: Option<Id>, new: &SnapshotFile) -> Result<Option<(Id, Id)>, Error> {
+    let parent = match named {
+        Some(id) => read_snapshot(repository, id).ok().map(|file| (id, file)),
+        None => (read_snapshots(repository)?.into_iter())
+            .filter(|(_, file)| (&file.hostname, &file.label, &file.paths) == (&new.hostname, &new.label, &new.paths))
+            .max_by_key(|(_, file)| file.time.timestamp()),
+    };
+    Ok(parent.map(|(id, file)| (id, Id(*file.tree))))
 }
 
-fn archive(
-    repository: &Indexed,
-    entries: impl Iterator<Item = Result<ReadSourceEntry<Opener>, Error>> + Send + 'static,
-    snapshot: SnapshotFile,
-    parent: ParentOptions,
-) -> Result<SnapshotFile, Error> {
-    let entries = entries.map(|entry| Ok(entry.unwrap_or_else(|error| parent::abort(error))));
-    // The flag's sense is inverted in rustic 0.13: only with it are inodes compared.
-    let options = BackupOptions::default().parent_opts(parent.ignore_inode(true)).no_scan(true);
-    let source = Source(Mutex::new(Some(Box::new(entries))));
-    repository.archive(&options, &source, snapshot, &[Path::new("/").join(ROOT_NAME)]).map_err(damaged)
-}
-
-/// `open` is called only if the parent snapshot does not have the file.
-fn source_entry(
-    directory: &Path,
-    path: &Path,
-    node: Node,
-    open: impl FnOnce() -> io::Result<Box<dyn Read + Send>> + Send + 'static,
-) -> ReadSourceEntry<Opener> {
-    let open = node.is_file().then(|| Opener { path: directory.join(path), open: Box::new(open) });
-    ReadSourceEntry { path: Path::new("/").join(ROOT_NAME).join(path), node, open }
-}
-
-type Entries = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Opener>>> + Send>;
-
-struct Source(Mutex<Option<Entries>>);
-
-impl ReadSource for Source {
-    type Open = Opener;
-    type Iter = Entries;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Entries {
-        self.0.lock().take().expect("the archiver lists its source once")
-    }
-}
-
-struct Opener {
-    path: PathBuf,
-    open: Box<dyn FnOnce() -> io::Result<Box<dyn Read + Send>> + Send>,
-}
-
-impl ReadSourceOpen for Opener {
-    type Reader = Reader;
-
-    fn open(self) -> RusticResult<Reader> {
-        let content = (self.open)().unwrap_or_else(|error| parent::abort(failed("read", &self.path, error)));
-        Ok(Reader { path: self.path, content })
-    }
-}
-
-/// Aborts the backup at an error.
-struct Reader {
-    path: PathBuf,
-    content: Box<dyn Read + Send>,
-}
-
-impl Read for Reader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.content.read(buffer) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                parent::abort(failed("read", &self.path, error))
-            }
-            result => result,
-        }
-    }
+fn summary(start: &Zoned, totals: Totals) -> SnapshotSummary {
+    let mut summary = SnapshotSummary::default();
+    summary.total_files_processed = totals.files;
+    summary.total_bytes_processed = totals.bytes;
+    summary.backup_start = start.clone();
+    summary.backup_end = Zoned::now();
+    summary.backup_duration = summary.backup_end.duration_since(start).as_secs_f64();
+    summary.total_duration = summary.backup_duration;
+    summary
 }

@@ -2,28 +2,23 @@
 //!
 //! The list of what has changed since the first pass goes to a file in the staging directory. A changed file
 //! is cloned if the file system has reflinks. Else its blocks are hashed, and those that the repository lacks
-//! are copied. The second pass needs the other blocks too: it takes each from the live file if its hash still fits, and
-//! else from the repository.
+//! are copied. The second pass reads only those: for the others, the hash is all that a tree needs.
 
 use std::{
     collections::HashMap,
     ffi::OsString,
     fs::File,
-    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    io::{self, BufRead, BufReader, BufWriter, Seek, Write},
     os::{fd::OwnedFd, unix::fs::FileExt},
-    path::{Path, PathBuf},
-    sync::{Arc, LazyLock},
+    path::Path,
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rayon::prelude::*;
-use rustic_core::{
-    DataId,
-    jiff::Zoned,
-    repofile::{BlobType, Node},
-};
+use rustic_core::{jiff::Zoned, repofile::Node};
 use rustix::{
     fs::{AtFlags, Mode, OFlags, SeekFrom},
     io::Errno,
@@ -31,13 +26,14 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    backend::describe,
+    archiver::{Block, Source, block_range},
+    catalog::Catalog,
+    entry::Entry,
     files::{self, failed},
-    index::Indexed,
     keys::BLOCK_BYTES,
     listing::Listing,
     parent,
-    walk::{Change, Entry, Walk},
+    walk::{Change, Walk},
 };
 use crate::{error::Error, storage::Id};
 
@@ -59,7 +55,7 @@ pub struct Captured {
 
 #[derive(Serialize, Deserialize)]
 pub enum Content {
-    /// It is no file, or the first pass has its content.
+    /// It is no regular file.
     NotNeeded,
     /// A position in [`Capture::clones`].
     Clone(usize),
@@ -70,8 +66,6 @@ pub struct Capture {
     pub time: Zoned,
     /// Whether anything differs from the first pass.
     pub has_changes: bool,
-    repository: Arc<Indexed>,
-    root: OwnedFd,
     changes: File,
     clones: Vec<File>,
     blocks: Blocks,
@@ -87,24 +81,24 @@ struct Blocks {
 
 impl Capture {
     pub fn take(
-        repository: &Arc<Indexed>,
+        catalog: &Catalog,
         directory: &Path,
         staging: &OwnedFd,
-        first_pass: &Arc<Listing>,
+        first_pass: &Listing,
         limit: Duration,
     ) -> Result<Self, Error> {
         let start = Instant::now();
         let is_late = || start.elapsed() >= limit || parent::has_moved_on();
         let staging_failed = |error| Error::Failed(format!("cannot write to the staging directory: {error}"));
-        let mut capture = Self::new(repository, files::open_root(directory)?, staging).map_err(staging_failed)?;
+        let mut capture = Self::new(staging).map_err(staging_failed)?;
         let mut changes = BufWriter::new(capture.changes.try_clone().map_err(staging_failed)?);
-        for change in Walk::new(directory, first_pass.clone())? {
+        for change in Walk::new(directory, first_pass)? {
             let (path, node, content) = match change? {
                 Change::Removed(path) => (path, None, Ok(Content::NotNeeded)),
                 Change::Present(mut entry) if entry.node.is_file() => {
                     // Settling it would take a write to the disk.
                     entry.unsettle();
-                    let content = capture.pin(&entry, staging, &is_late);
+                    let content = capture.pin(catalog, &entry, staging, &is_late);
                     (entry.path, Some(entry.node), content)
                 }
                 Change::Present(entry) => (entry.path, Some(entry.node), Ok(Content::NotNeeded)),
@@ -122,21 +116,25 @@ impl Capture {
         Ok(capture)
     }
 
-    fn new(repository: &Arc<Indexed>, root: OwnedFd, staging: &OwnedFd) -> io::Result<Self> {
+    fn new(staging: &OwnedFd) -> io::Result<Self> {
         let space = rustix::fs::fstatvfs(staging)?;
         let bytes_max = space.f_bavail.saturating_mul(space.f_frsize) / 2;
         Ok(Self {
             time: Zoned::now(),
             has_changes: false,
-            repository: repository.clone(),
-            root,
             changes: nameless_file(staging)?,
             clones: Vec::new(),
             blocks: Blocks { file: nameless_file(staging)?, places: Mutex::default(), bytes_max },
         })
     }
 
-    fn pin(&mut self, entry: &Entry, staging: &OwnedFd, is_late: &(impl Fn() -> bool + Sync)) -> io::Result<Content> {
+    fn pin(
+        &mut self,
+        catalog: &Catalog,
+        entry: &Entry,
+        staging: &OwnedFd,
+        is_late: &(impl Fn() -> bool + Sync),
+    ) -> io::Result<Content> {
         let file = files::open_content(&entry.handle)?;
         let size = entry.node.meta.size;
         if size > BLOCK_BYTES as u64 && self.clones.len() < CLONES_MAX {
@@ -156,7 +154,7 @@ impl Capture {
             }
             let block = read_at(&file, offset, length)?;
             let id = Id::of(&block);
-            if self.repository.get_index_entry(&DataId::from(id.0)).is_err() {
+            if !catalog.has_data(id) {
                 self.blocks.insert(id, &block)?;
             }
             Ok(id)
@@ -166,39 +164,39 @@ impl Capture {
     }
 
     /// The list of changes, which can be read once.
-    pub fn changes(&self) -> io::Result<impl Iterator<Item = io::Result<Captured>> + use<>> {
-        Ok(BufReader::new(self.changes.try_clone()?).lines().map(|line| Ok(serde_json::from_str(&line?)?)))
+    pub fn changes(&self) -> Result<impl Iterator<Item = Result<Captured, Error>> + use<>, Error> {
+        let lines = BufReader::new(self.changes.try_clone().map_err(unreadable)?).lines();
+        Ok(lines.map(|line| line.and_then(|line| Ok(serde_json::from_str(&line)?)).map_err(unreadable)))
     }
 
     /// A file's content at the time of the capture.
-    pub fn open(self: Arc<Self>, path: PathBuf, size: u64, content: Content) -> io::Result<Box<dyn Read + Send>> {
-        match content {
-            Content::NotNeeded => Err(io::Error::other("the repository has lost its content since the first pass")),
-            Content::Clone(position) => Ok(Box::new(self.clones[position].try_clone()?.take(size))),
-            Content::Blocks(ids) => {
-                let live = files::open_below(&self.root, &path).and_then(|handle| files::open_content(&handle)).ok();
-                let blocks = ids.into_iter().enumerate();
-                let blocks = blocks.map(move |(number, id)| self.block(id, live.as_ref(), block_range(number, size)));
-                Ok(Box::new(Concatenation { blocks, current: Bytes::new() }))
-            }
-        }
+    pub fn source(&self, content: Content) -> Source<'_> {
+        Box::new(move |offset, length| self.block(&content, offset, length).map_err(unreadable))
     }
 
-    fn block(&self, id: Id, live: Option<&File>, (offset, length): (u64, usize)) -> io::Result<Bytes> {
+    fn block(&self, content: &Content, offset: u64, length: usize) -> io::Result<Block> {
+        let unpinned = || io::Error::other("a changed file was not captured");
+        let id = match content {
+            _ if length == 0 => return Ok(Block::of(Bytes::new())),
+            Content::NotNeeded => return Err(unpinned()),
+            Content::Clone(position) => {
+                return files::read_up_to(&self.clones[*position], offset, length).map(Block::of);
+            }
+            Content::Blocks(ids) => *ids.get((offset / BLOCK_BYTES as u64) as usize).ok_or_else(unpinned)?,
+        };
         if id == ZEROS.0 {
-            return Ok(ZEROS.1.clone());
+            return Ok(Block { id, length, content: Some(ZEROS.1.clone()) });
         }
         let copied = self.blocks.places.lock().0.get(&id).copied();
-        if let Some((offset, length)) = copied {
-            return read_at(&self.blocks.file, offset, length);
+        match copied {
+            Some((offset, length)) => read_at(&self.blocks.file, offset, length).map(Block::of),
+            None => Ok(Block { id, length, content: None }),
         }
-        if let Some(block) =
-            live.and_then(|file| read_at(file, offset, length).ok()).filter(|block| Id::of(block) == id)
-        {
-            return Ok(block);
-        }
-        self.repository.cat_blob(BlobType::Data, &id.to_string()).map_err(|error| io::Error::other(describe(&error)))
     }
+}
+
+fn unreadable(error: io::Error) -> Error {
+    Error::Failed(format!("cannot read from the staging directory: {error}"))
 }
 
 impl Blocks {
@@ -217,25 +215,6 @@ impl Blocks {
         drop(guard);
         self.file.write_all_at(block, offset)
     }
-}
-
-struct Concatenation<I> {
-    blocks: I,
-    current: Bytes,
-}
-
-impl<I: Iterator<Item = io::Result<Bytes>>> Read for Concatenation<I> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.current.is_empty() {
-            self.current = self.blocks.next().transpose()?.unwrap_or_default();
-        }
-        (&mut self.current).reader().read(buffer)
-    }
-}
-
-fn block_range(number: usize, file_bytes: u64) -> (u64, usize) {
-    let offset = number as u64 * BLOCK_BYTES as u64;
-    (offset, (file_bytes - offset).min(BLOCK_BYTES as u64) as usize)
 }
 
 fn is_hole(file: &File, offset: u64) -> bool {

@@ -4,17 +4,21 @@
 //! through that handle, so it reaches the same inode whatever happens to the name.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fmt::Display,
     fs::File,
     io,
     mem::ManuallyDrop,
-    os::fd::{AsFd, AsRawFd, OwnedFd},
-    path::Path,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::{ffi::OsStrExt, fs::FileExt},
+    },
+    path::{Path, PathBuf},
     sync::LazyLock,
 };
 
-use rustix::fs::{FileType, Mode, OFlags};
+use bytes::Bytes;
+use rustix::fs::{Dir, FileType, Mode, OFlags};
 
 use crate::error::Error;
 
@@ -31,6 +35,38 @@ pub fn failed(action: &str, path: &Path, error: impl Display) -> Error {
 pub fn open_root(path: &Path) -> Result<OwnedFd, Error> {
     rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())
         .map_err(|error| failed("open", path, error))
+}
+
+/// The directory that a backup copies.
+pub struct Root {
+    pub path: PathBuf,
+    /// Its device and inode when it was opened.
+    identity: (u64, u64),
+}
+
+impl Root {
+    pub fn open(path: &Path) -> Result<(Self, OwnedFd), Error> {
+        let handle = open_root(path)?;
+        let stat = rustix::fs::fstat(&handle).map_err(|error| failed("read", path, error))?;
+        Ok((Self { path: path.to_owned(), identity: (stat.st_dev, stat.st_ino) }, handle))
+    }
+
+    /// A root that was removed meanwhile must not pass for one whose files vanished.
+    pub fn require_same(&self) -> Result<(), Error> {
+        let stat = rustix::fs::stat(&self.path).map_err(|error| failed("read", &self.path, error))?;
+        if (stat.st_dev, stat.st_ino) != self.identity {
+            return Err(failed("read", &self.path, "it was replaced during the backup"));
+        }
+        Ok(())
+    }
+}
+
+/// Fails if a directory with this many others above it is too deep for a backup.
+pub fn require_depth(depth: usize) -> io::Result<()> {
+    if depth > DEPTH_MAX {
+        return Err(io::Error::other(format!("it is more than {DEPTH_MAX} directories deep")));
+    }
+    Ok(())
 }
 
 /// A path to the subdirectory that stays valid until this process ends, whatever happens to its name.
@@ -63,4 +99,37 @@ pub fn open_content(handle: &OwnedFd) -> io::Result<File> {
     }
     let flags = if *IS_ROOT { OFlags::RDONLY | OFlags::NOATIME } else { OFlags::RDONLY };
     Ok(rustix::fs::open(proc_path(handle), flags, Mode::empty())?.into())
+}
+
+/// The result is shorter than `length` only if the file ends there.
+pub fn read_up_to(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    let mut content = vec![0; length];
+    let mut filled = 0;
+    while filled < length {
+        match file.read_at(&mut content[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(read) => filled += read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    content.truncate(filled);
+    Ok(content.into())
+}
+
+/// The names in a directory, sorted.
+pub fn read_names(directory: &OwnedFd) -> io::Result<Vec<OsString>> {
+    let readable = rustix::fs::openat(directory, ".", OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+    let mut names = Vec::new();
+    for child in Dir::new(readable)? {
+        let child = child?;
+        let name = OsStr::from_bytes(child.file_name().to_bytes());
+        if name != "." && name != ".." {
+            names.push(name.to_owned());
+        }
+    }
+    names.sort_unstable();
+    // A name that is replaced during the listing can appear twice.
+    names.dedup();
+    Ok(names)
 }

@@ -1,6 +1,6 @@
-//! Loads the index, which says where each blob is.
+//! Loads the index, which says where each blob is, for restores and checks.
 //!
-//! rustic stores no blob again that its index has. So a pack that is missing, or has another size than its index file
+//! A backup stores no blob again that the index has. So a pack that is missing, or has another size than its index file
 //! says, is *lost*, and is left out: a backup then stores again what the directory still has of it.
 
 use std::{
@@ -13,6 +13,7 @@ use rustic_core::{IndexedFullStatus, RepairIndexOptions, Repository, RusticResul
 use super::{
     backend::{Backend, damaged},
     keys::{self, Open},
+    pack::HEADER_LENGTH_BYTES,
     parent,
 };
 use crate::{
@@ -23,9 +24,6 @@ use crate::{
 };
 
 pub type Indexed = Repository<IndexedFullStatus>;
-
-/// The last field of a pack. rustic panics at a shorter file.
-const HEADER_LENGTH_BYTES: u64 = 4;
 
 /// Files with their sizes.
 type Listing = Vec<(Id, u64)>;
@@ -61,12 +59,11 @@ impl Survey {
     }
 }
 
-fn stored_packs() -> HashMap<Id, u64> {
+pub fn stored_packs() -> HashMap<Id, u64> {
     parent::list(FileKind::Pack).into_iter().collect()
 }
 
-/// Also returns the index files that it read.
-pub fn load(backend: &Arc<Backend>, key: &MasterKey) -> Result<(Indexed, Listing), Error> {
+fn load(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexed, Error> {
     let mut files = parent::list(FileKind::Index);
     loop {
         let repository = keys::open(backend, key)?;
@@ -78,7 +75,7 @@ pub fn load(backend: &Arc<Backend>, key: &MasterKey) -> Result<(Indexed, Listing
             backend.with_listing(FileKind::Pack, survey.sound, || repository.to_indexed_checked())
         };
         let error = match backend.with_listing(FileKind::Index, files.clone(), without_lost) {
-            Ok(indexed) => return Ok((indexed, files)),
+            Ok(indexed) => return Ok(indexed),
             Err(error) => error,
         };
         // A prune replaces index files.
@@ -93,8 +90,7 @@ pub fn load(backend: &Arc<Backend>, key: &MasterKey) -> Result<(Indexed, Listing
 pub fn load_complete(backend: &Arc<Backend>, key: &MasterKey, root: TreeId) -> Result<Indexed, Error> {
     let complete = |repository| require_complete(&repository, root).map(|()| repository);
     // A prune beside the snapshot's backup may have marked packs that it needs, which only the next prune undoes.
-    (load(backend, key).and_then(|(repository, _)| complete(repository)))
-        .or_else(|_| complete(load_from_packs(backend, key)?))
+    load(backend, key).and_then(complete).or_else(|_| complete(load_from_packs(backend, key)?))
 }
 
 /// Builds the index from the packs' headers. It has the packs that a prune has marked, and needs no index file.
@@ -105,13 +101,14 @@ pub fn load_from_packs(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexe
         backend.with_listing(FileKind::Index, Vec::new(), build).map_err(damaged)
     };
     let mut packs = parent::list(FileKind::Pack);
+    // rustic panics at a shorter file.
     packs.retain(|(_, bytes)| *bytes >= HEADER_LENGTH_BYTES);
     // rustic stops at a pack without a header, which the snapshot may not need.
     build(packs.clone()).or_else(|_| build(packs.into_iter().filter(|pack| build(vec![*pack]).is_ok()).collect()))
 }
 
 /// Fails unless the index has every blob below `root`.
-pub fn require_complete(repository: &Indexed, root: TreeId) -> Result<(), Error> {
+fn require_complete(repository: &Indexed, root: TreeId) -> Result<(), Error> {
     let mut seen = HashSet::new();
     let mut trees = vec![root];
     while let Some(tree) = trees.pop() {

@@ -18,8 +18,7 @@ use crate::{
     types::MasterKey,
 };
 
-/// Files are cut at multiples of this. A capture can then tell the changed blocks by their hashes, and rustic does not
-/// build the tables of its content-defined chunker anew for each file.
+/// Files are cut at multiples of this, so that a capture can tell the changed blocks by their hashes.
 pub const BLOCK_BYTES: usize = 512 << 10;
 
 pub type Open = Repository<OpenStatus>;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     path::{Path, PathBuf},
 };
 
@@ -47,11 +47,10 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Takes the entries in the order of a walk.
-    pub fn add(&mut self, path: &Path, stamp: Option<Stamp>) {
-        match path.parent().zip(path.file_name().map(OsStr::to_owned)) {
-            Some((parent, name)) => self.directories.entry(parent.to_owned()).or_default().push(Listed { name, stamp }),
-            None => self.root = stamp,
+    /// `entries` are sorted by name.
+    pub fn insert(&mut self, directory: PathBuf, entries: Vec<Listed>) {
+        if !entries.is_empty() {
+            self.directories.insert(directory, entries);
         }
     }
 

@@ -38,12 +38,17 @@ pub fn summarize(id: Id, file: &SnapshotFile) -> Snapshot {
     }
 }
 
-pub fn snapshots(repository: &Open) -> Result<Vec<Snapshot>, Error> {
-    let mut snapshots = (parent::list(FileKind::Snapshot).into_par_iter())
-        .map(|(id, _)| Ok(summarize(id, &read_snapshot(repository, id)?)))
+/// All readable snapshots, in any order.
+pub fn read_snapshots(repository: &Open) -> Result<Vec<(Id, SnapshotFile)>, Error> {
+    (parent::list(FileKind::Snapshot).into_par_iter())
+        .map(|(id, _)| read_snapshot(repository, id).map(|file| (id, file)))
         // One was forgotten after the listing, or is damaged, which must not hide the others.
         .filter(|snapshot| !matches!(snapshot, Err(Error::NoSnapshot(_) | Error::Damaged(_))))
-        .collect::<Result<Vec<_>, Error>>()?;
+        .collect()
+}
+
+pub fn snapshots(repository: &Open) -> Result<Vec<Snapshot>, Error> {
+    let mut snapshots = Vec::from_iter(read_snapshots(repository)?.iter().map(|(id, file)| summarize(*id, file)));
     snapshots.sort_by_key(|snapshot| snapshot.time);
     Ok(snapshots)
 }

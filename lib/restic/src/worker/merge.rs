@@ -1,70 +1,131 @@
-//! The input of the second pass: the entries of the first pass's snapshot, with a capture's changes in their places.
+//! The second pass: puts a capture's changes into the trees of the first pass.
+//!
+//! It reads and writes only the trees on the way to a change. It reads those of a removed directory too, for the
+//! totals.
 
 use std::{
+    ffi::OsStr,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use rustic_core::{TreeId, repofile::Node};
+use rustic_core::repofile::Node;
 
 use super::{
-    backend::damaged,
-    capture::{Captured, Content},
-    index::Indexed,
+    archiver::{Archived, Archiver, Totals},
+    capture::{Capture, Captured},
+    files::ROOT_NAME,
+    store::Store,
+    tree::{StoredNode, StoredTree},
 };
-use crate::error::Error;
+use crate::{error::Error, storage::Id};
 
-/// Yields the path, node and content of each entry, in the order of a walk. That is also the order of the paths.
-pub struct Merge<C> {
-    repository: Arc<Indexed>,
-    changes: C,
-    next_change: Option<Captured>,
-    /// The entries of the snapshot that are left in the directories above the present entry, the next one last.
-    unvisited: Vec<(PathBuf, Node)>,
+/// `root` and `totals` are those of the first pass. The result has the totals of the whole snapshot.
+pub fn run(store: &Store, root: Id, totals: Totals, capture: &Capture) -> Result<Archived, Error> {
+    let mut merge = Merge {
+        store,
+        archiver: Archiver::new(store),
+        path: PathBuf::new(),
+        former: StoredTree::default(),
+        ancestors: Vec::new(),
+        replaced: Totals::default(),
+    };
+    merge.former = merge.read_replaced(root)?;
+    for change in capture.changes()? {
+        let Captured { path, node, content } = change?;
+        let path = Path::new(ROOT_NAME).join(path);
+        let (directory, name) = path.parent().zip(path.file_name()).expect("a walk gives plain names");
+        merge.move_to(directory)?;
+        let subtree = merge.seek(name)?.and_then(|former| former.subtree);
+        match node {
+            Some(node) if node.is_dir() => {
+                merge.enter(name, node, subtree)?;
+                continue;
+            }
+            Some(node) if node.is_file() => merge.archiver.read(node, capture.source(content))?,
+            Some(node) => merge.archiver.add(node)?,
+            None => {}
+        }
+        merge.count_removed(subtree)?;
+    }
+    merge.move_to(Path::new(""))?;
+    merge.keep_rest()?;
+    let replaced = merge.replaced;
+    let mut archived = merge.archiver.finish(Some(root))?;
+    archived.totals.files += totals.files - replaced.files;
+    archived.totals.bytes = archived.totals.bytes.saturating_add(totals.bytes - replaced.bytes);
+    Ok(archived)
 }
 
-impl<C: Iterator<Item = Result<Captured, Error>>> Merge<C> {
-    pub fn new(repository: Arc<Indexed>, snapshot: TreeId, mut changes: C) -> Result<Self, Error> {
-        let top = repository.get_tree(&snapshot).map_err(damaged)?.nodes;
-        let unvisited = top.into_iter().map(|root| (PathBuf::new(), root)).collect();
-        let next_change = changes.next().transpose()?;
-        Ok(Self { repository, changes, next_change, unvisited })
-    }
+struct Merge<'a> {
+    store: &'a Store,
+    archiver: Archiver<'a>,
+    /// The present directory, from the top of the snapshot, and what is left of its former tree.
+    path: PathBuf,
+    former: StoredTree,
+    /// For each name in `path`: its node, and what is left of the former tree that it is in.
+    ancestors: Vec<(Node, StoredTree)>,
+    /// Of the former trees that the snapshot no longer has.
+    replaced: Totals,
+}
 
-    fn advance(&mut self) -> Result<Option<(PathBuf, Node, Content)>, Error> {
-        loop {
-            let is_next = |change: &mut Captured| {
-                self.unvisited.last().is_none_or(|(path, _)| Path::new(&change.path) <= path.as_path())
-            };
-            let Some(change) = self.next_change.take_if(is_next) else {
-                let Some((path, mut node)) = self.unvisited.pop() else { return Ok(None) };
-                self.descend(&path, node.subtree.take())?;
-                node.content = None;
-                return Ok(Some((path, node, Content::NotNeeded)));
-            };
-            self.next_change = self.changes.next().transpose()?;
-            let path = PathBuf::from(change.path);
-            let former = self.unvisited.pop_if(|(former, _)| *former == path);
-            let Some(node) = change.node else { continue };
-            if node.is_dir() {
-                self.descend(&path, former.and_then(|(_, former)| former.subtree))?;
-            }
-            return Ok(Some((path, node, change.content)));
+impl Merge<'_> {
+    fn move_to(&mut self, directory: &Path) -> Result<(), Error> {
+        while !directory.starts_with(&self.path) {
+            self.leave()?;
         }
-    }
-
-    fn descend(&mut self, directory: &Path, tree: Option<TreeId>) -> Result<(), Error> {
-        let Some(tree) = tree else { return Ok(()) };
-        let nodes = self.repository.get_tree(&tree).map_err(damaged)?.nodes;
-        self.unvisited.extend(nodes.into_iter().rev().map(|node| (directory.join(node.name()), node)));
+        for name in directory.iter().skip(self.ancestors.len()) {
+            let missing = || Error::Damaged(format!("the first pass lacks the directory {directory:?}"));
+            let former = self.seek(name)?.filter(|former| former.subtree.is_some()).ok_or_else(missing)?;
+            let node = serde_json::from_slice(&former.json);
+            let node = node.map_err(|error| Error::Damaged(format!("the node of {directory:?}: {error}")))?;
+            self.enter(name, node, former.subtree)?;
+        }
         Ok(())
     }
-}
 
-impl<C: Iterator<Item = Result<Captured, Error>>> Iterator for Merge<C> {
-    type Item = Result<(PathBuf, Node, Content), Error>;
+    /// Keeps the nodes before `name`, and takes out the one with that name.
+    fn seek(&mut self, name: &OsStr) -> Result<Option<StoredNode>, Error> {
+        while let Some(node) = self.former.next_before(name) {
+            self.archiver.keep(node)?;
+        }
+        Ok(self.former.seek(name))
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
-        self.advance().transpose()
+    fn enter(&mut self, name: &OsStr, node: Node, former: Option<Id>) -> Result<(), Error> {
+        let former = match former {
+            Some(id) => self.read_replaced(id)?,
+            None => StoredTree::default(),
+        };
+        self.ancestors.push((node, std::mem::replace(&mut self.former, former)));
+        self.path.push(name);
+        self.archiver.enter()
+    }
+
+    fn leave(&mut self) -> Result<(), Error> {
+        self.keep_rest()?;
+        let (node, above) = self.ancestors.pop().expect("every path starts with the empty one");
+        self.path.pop();
+        let former = std::mem::replace(&mut self.former, above);
+        self.archiver.leave(node, former.id)
+    }
+
+    fn keep_rest(&mut self) -> Result<(), Error> {
+        self.former.try_for_each(|node| self.archiver.keep(node))
+    }
+
+    fn read_replaced(&mut self, id: Id) -> Result<StoredTree, Error> {
+        let tree = self.store.read_tree(id)?;
+        for node in tree.remaining() {
+            self.replaced.count(node);
+        }
+        Ok(tree)
+    }
+
+    fn count_removed(&mut self, tree: Option<Id>) -> Result<(), Error> {
+        let mut trees = Vec::from_iter(tree);
+        while let Some(tree) = trees.pop() {
+            trees.extend(self.read_replaced(tree)?.filter_map(|node| node.subtree));
+        }
+        Ok(())
     }
 }

@@ -32,23 +32,40 @@ static UNSUPPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Describes the file behind a handle. `buffer` has [`XATTR_BYTES_MAX`] bytes.
 pub fn read(handle: impl AsFd, name: &OsStr, stat: &Stat, buffer: &mut [u8]) -> io::Result<Node> {
-    let (node_type, type_bits) = match FileType::from_raw_mode(stat.st_mode) {
-        FileType::RegularFile => (NodeType::File, 0),
-        FileType::Directory => (NodeType::Dir, 1 << 31),
+    let node_type = match FileType::from_raw_mode(stat.st_mode) {
+        FileType::RegularFile => NodeType::File,
+        FileType::Directory => NodeType::Dir,
         FileType::Symlink => {
             let target = rustix::fs::readlinkat(&handle, "", Vec::new())?;
-            (NodeType::from_link(Path::new(OsStr::from_bytes(target.as_bytes()))), 1 << 27)
+            NodeType::from_link(Path::new(OsStr::from_bytes(target.as_bytes())))
         }
-        FileType::BlockDevice => (NodeType::Dev { device: stat.st_rdev }, 1 << 26),
-        FileType::CharacterDevice => (NodeType::Chardev { device: stat.st_rdev }, 1 << 26 | 1 << 21),
-        FileType::Fifo => (NodeType::Fifo, 1 << 25),
-        FileType::Socket => (NodeType::Socket, 1 << 24),
+        FileType::BlockDevice => NodeType::Dev { device: stat.st_rdev },
+        FileType::CharacterDevice => NodeType::Chardev { device: stat.st_rdev },
+        FileType::Fifo => NodeType::Fifo,
+        FileType::Socket => NodeType::Socket,
         FileType::Unknown => return Err(io::Error::other("its type is unknown")),
     };
+    let mut meta = of_stat(stat);
+    read_xattrs(&proc_path(handle), buffer, &mut meta)?;
+    Ok(Node::new_node(name, node_type, meta))
+}
+
+/// All of a node's metadata but the extended attributes.
+pub fn of_stat(stat: &Stat) -> Metadata {
+    let file_type = FileType::from_raw_mode(stat.st_mode);
+    let type_bits: u32 = match file_type {
+        FileType::RegularFile | FileType::Unknown => 0,
+        FileType::Directory => 1 << 31,
+        FileType::Symlink => 1 << 27,
+        FileType::BlockDevice => 1 << 26,
+        FileType::CharacterDevice => 1 << 26 | 1 << 21,
+        FileType::Fifo => 1 << 25,
+        FileType::Socket => 1 << 24,
+    };
     let special_bits: u32 = SPECIAL_BITS.iter().filter(|bits| stat.st_mode & bits.0 != 0).map(|bits| bits.1).sum();
-    let is_linked = node_type != NodeType::Dir && stat.st_nlink > 1;
+    let is_linked = !file_type.is_dir() && stat.st_nlink > 1;
     let mtime = Some(timestamp(stat.st_mtime, stat.st_mtime_nsec as i32));
-    let mut meta = Metadata {
+    Metadata {
         mode: Some(type_bits | special_bits | stat.st_mode & 0o777),
         mtime,
         // The real time of access would make a tree differ whenever a file is read.
@@ -59,12 +76,10 @@ pub fn read(handle: impl AsFd, name: &OsStr, stat: &Stat, buffer: &mut [u8]) -> 
         inode: stat.st_ino,
         // Only hard links need the device, whose number may change with a reboot.
         device_id: if is_linked { stat.st_dev } else { 0 },
-        size: if node_type == NodeType::File { stat.st_size as u64 } else { 0 },
+        size: if file_type.is_file() { stat.st_size as u64 } else { 0 },
         links: if is_linked { stat.st_nlink as _ } else { 1 },
         ..Metadata::default()
-    };
-    read_xattrs(&proc_path(handle), buffer, &mut meta)?;
-    Ok(Node::new_node(name, node_type, meta))
+    }
 }
 
 /// restic reads only years of four digits.

@@ -7,15 +7,23 @@
 //! | `keys` | creating and opening a repository |
 //! | `maintenance` | listing, pruning and checking |
 //! | `index` | loading the index, and whether it has all of a snapshot |
-//! | `backup` | the two passes of a backup |
-//! | `walk`, `capture` | what each of them reads |
-//! | `listing`, `merge` | what the first has seen; its snapshot with the captured changes |
+//! | `backup` | the steps of a backup |
+//! | `scan`, `listing` | its first pass; what that has seen |
+//! | `walk`, `capture`, `merge` | finding what has changed since, pinning it, and the second pass |
+//! | `entry` | whether a file's timestamps can be trusted |
+//! | `archiver`, `packer` | from entries to blobs and trees; from those to packs and index files |
+//! | `store`, `catalog` | what a backup reads of the repository, and of its index |
+//! | `tree`, `pack`, `codec` | the parts of restic's format that a backup writes |
 //! | `restore` | writing a snapshot into a directory |
 //! | `files`, `metadata` | access to files that follows no link; their attributes in restic's terms |
 
+mod archiver;
 mod backend;
 mod backup;
 mod capture;
+mod catalog;
+mod codec;
+mod entry;
 mod files;
 mod index;
 mod keys;
@@ -23,8 +31,13 @@ mod listing;
 mod maintenance;
 mod merge;
 mod metadata;
+mod pack;
+mod packer;
 mod parent;
 mod restore;
+mod scan;
+mod store;
+mod tree;
 mod walk;
 
 use std::{path::Path, sync::Arc};
@@ -100,7 +113,8 @@ fn run(
             if let Some(name) = subdirectory {
                 directory = files::pin_subdirectory(Path::new(&directory), &name)?.into();
             }
-            *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags, parent)?);
+            *backup =
+                Some(Backup::begin(backend, &repository, Path::new(&directory), Path::new(&staging), tags, parent)?);
             json(())
         }
     }

@@ -89,8 +89,7 @@ pub fn reply(result: Result<serde_json::Value, Error>) {
     }
 }
 
-/// Fails the operation from any thread. An error that is returned to rustic's archiver is only logged, and the snapshot
-/// lacks the file.
+/// Fails the operation from any thread.
 pub fn abort(error: Error) -> ! {
     let _ = send(&ToParent::Abort(error), &[]);
     std::process::exit(1)

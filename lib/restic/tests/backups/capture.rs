@@ -181,7 +181,12 @@ async fn any_change_after_the_first_pass_is_noticed_and_captured() {
     let expected = describe(&fixture.volume);
     roots.iter().for_each(|root| fs::remove_dir_all(root).unwrap());
     let snapshot = backup.finish(Vec::new()).await.unwrap();
-    assert_same(&fixture.restore(&snapshot).await, &expected);
+    let restored = fixture.restore(&snapshot).await;
+    assert_same(&restored, &expected);
+    let entries = expected.keys().map(|path| fs::symlink_metadata(restored.join(path)).unwrap());
+    let entries = Vec::from_iter(entries.filter(|entry| !entry.is_dir()));
+    assert_eq!(snapshot.files, entries.len() as u64);
+    assert_eq!(snapshot.bytes, entries.iter().filter(|entry| entry.is_file()).map(fs::Metadata::len).sum::<u64>());
     fixture.restic(&["check"]);
 }
 

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 
 use crate::{
     directory::Directory,
-    fixture::{Fixture, NO_LIMIT, worker, worker_behind},
+    fixture::{Fixture, NO_LIMIT, settle, worker, worker_behind},
     tree::{MIB, assert_same, describe, noise},
 };
 
@@ -39,6 +39,8 @@ enum Fault {
     FailsCall(usize),
     /// It notifies, and never answers.
     HangsAtIndex(Arc<Notify>),
+    /// It confirms this many writes of a kind without storing anything.
+    DropsWrites(FileKind, AtomicUsize),
 }
 
 impl Faulty {
@@ -74,6 +76,13 @@ impl Storage for Faulty {
         if let (Fault::HangsAtIndex(hung), FileKind::Index) = (&self.fault, kind) {
             hung.notify_one();
             return std::future::pending().boxed();
+        }
+        if let Fault::DropsWrites(dropped, left) = &self.fault
+            && *dropped == kind
+            && left.load(Ordering::Relaxed) > 0
+        {
+            left.fetch_sub(1, Ordering::Relaxed);
+            return async { Ok(()) }.boxed();
         }
         self.call(kind, self.directory.write(kind, id, content))
     }
@@ -228,6 +237,50 @@ async fn a_backup_stores_again_what_a_cut_or_missing_pack_had() {
         let stored = fixture.bytes(FileKind::Pack);
         fixture.back_up().await;
         assert!(fixture.bytes(FileKind::Pack) < stored + MIB as u64 / 2, "it is stored a third time");
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_file_is_read_again_if_its_pack_is_lost() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.volume.join("directory")).unwrap();
+    fixture.write("directory/file", noise(1, MIB));
+    settle().await;
+    fixture.back_up().await;
+    fs::remove_file(largest_pack(&fixture)).unwrap();
+    assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
+}
+
+#[tokio::test]
+async fn a_backup_does_not_build_on_a_tree_that_cannot_be_read() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.volume.join("empty")).unwrap();
+    let first = fixture.back_up().await;
+    // The only pack begins with the tree of the empty directory.
+    File::options().write(true).open(largest_pack(&fixture)).unwrap().write_all_at(&[0; 8], 20).unwrap();
+    let result = fixture.back_up_to(&fixture.repository()).await;
+    assert!(matches!(result, Err(Error::Damaged(_))), "{result:?}");
+    assert_eq!(fixture.repository().snapshots().await.unwrap(), [first]);
+}
+
+#[tokio::test]
+async fn a_write_that_the_storage_drops_is_repeated_in_the_first_pass_and_fails_the_second() {
+    for kind in [FileKind::Pack, FileKind::Index] {
+        let fixture = Fixture::new();
+        let storage = Faulty::new(&fixture, Fault::DropsWrites(kind, AtomicUsize::new(1)));
+        let repository = Repository::new(&worker(), storage.clone(), fixture.key.clone());
+        fixture.write("file", "first");
+        let first = fixture.back_up_to(&repository).await.unwrap();
+        assert_same(&fixture.restore(&first).await, &describe(&fixture.volume));
+
+        let mut backup = repository.begin_backup(&fixture.volume, &fixture.disk, &[]).await.unwrap();
+        fixture.write("file", "second");
+        backup.capture(NO_LIMIT).await.unwrap();
+        let Fault::DropsWrites(_, left) = &storage.fault else { unreachable!() };
+        left.store(1, Ordering::Relaxed);
+        let result = backup.finish(Vec::new()).await;
+        assert!(matches!(result, Err(Error::Damaged(_))), "{kind:?}: {result:?}");
+        assert_eq!(fixture.repository().snapshots().await.unwrap(), [first]);
     }
 }
 

@@ -7,6 +7,7 @@ mod fixture;
 mod hostile;
 mod round_trip;
 mod tree;
+mod work;
 
 use std::{fs, sync::Arc};
 

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     os::unix::{
         ffi::OsStrExt,
-        fs::{FileExt, MetadataExt, chown, symlink},
+        fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink},
     },
     time::{Duration, SystemTime},
 };
@@ -132,6 +132,38 @@ async fn a_later_backup_uploads_the_changes_and_misses_none() {
     let snapshot = fixture.back_up().await;
     assert!(fixture.bytes(FileKind::Pack) - first < MIB as u64);
     assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+}
+
+#[tokio::test]
+async fn a_later_backup_has_the_attributes_of_unchanged_files_and_the_new_ones_of_others() {
+    let fixture = Fixture::new();
+    let path = |name: &str| fixture.volume.join(name);
+    let set_xattr =
+        |name, value: &[u8]| rustix::fs::setxattr(path(name), "user.a", value, XattrFlags::empty()).unwrap();
+    for name in ["idle", "linked", "mode", "owner", "removed", "replaced", "xattr"] {
+        fixture.write(name, name);
+        set_xattr(name, b"old");
+    }
+    // More than the archiver takes in one batch.
+    fs::create_dir(path("many")).unwrap();
+    (0..600).for_each(|number| fixture.write(&format!("many/{number}"), noise(number * 2, number as usize)));
+    settle().await;
+    fixture.back_up().await;
+
+    fs::hard_link(path("linked"), path("link")).unwrap();
+    fs::set_permissions(path("mode"), fs::Permissions::from_mode(0o400)).unwrap();
+    chown(path("owner"), Some(5), None).unwrap();
+    fs::remove_file(path("removed")).unwrap();
+    fs::remove_file(path("replaced")).unwrap();
+    fs::create_dir(path("replaced")).unwrap();
+    set_xattr("xattr", b"new");
+    set_xattr("many", b"new");
+    // Else the changed files would be read just because they are recent.
+    settle().await;
+    let snapshot = fixture.back_up().await;
+    assert_eq!(snapshot.files, 606);
+    assert_same(&fixture.restore_with_restic(&snapshot), &describe(&fixture.volume));
+    fixture.restic(&["check", "--read-data"]);
 }
 
 #[tokio::test]
