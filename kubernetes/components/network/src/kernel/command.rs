@@ -114,6 +114,12 @@ impl Commands {
         self.0.iter().map(|(family, ..)| *family).collect()
     }
 
+    /// The chains that are written or deleted.
+    pub(crate) fn chains(&self) -> impl Iterator<Item = (TableFamily, &str)> {
+        let of_chains = self.0.iter().filter(|(.., it)| matches!(it, Command::WriteChain(..) | Command::DeleteChain));
+        of_chains.map(|(family, name, _)| (*family, &**name))
+    }
+
     pub fn append(&mut self, mut other: Self) {
         self.0.append(&mut other.0);
     }

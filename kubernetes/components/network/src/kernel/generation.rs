@@ -1,7 +1,7 @@
-//! Tells whether anything but this process's batches of elements has changed the nftables ruleset.
+//! Tells whether anything but this process's updates of its tables has changed the nftables ruleset.
 //!
-//! The kernel counts the transactions of all programs. Ours are subtracted, or each change of an endpoint would make
-//! every other table and the host's firewall due for a check.
+//! The kernel counts the transactions of all programs. Ours are subtracted, or each change of an endpoint or a
+//! policy would make every other table and the host's firewall due for a check.
 
 use std::{collections::BTreeMap, io, os::unix::fs::MetadataExt as _, sync::Arc};
 
@@ -56,9 +56,9 @@ pub async fn commit(socket: Arc<Socket>, batch: Batch) -> Result<(), Error> {
     blocking(move || batch.commit(&socket)).await
 }
 
-/// Commits a batch that is not to change the generation. It must add or delete at least one element, because the
+/// Commits a batch that is not to change the generation. It must change an element or a chain, because the
 /// kernel does not count an empty transaction.
-pub async fn commit_elements(socket: Arc<Socket>, batch: Batch) -> Result<(), Error> {
+pub async fn commit_counted(socket: Arc<Socket>, batch: Batch) -> Result<(), Error> {
     let own = own_batches();
     blocking(move || {
         let mut count = own.blocking_write();

@@ -12,7 +12,7 @@ use socket2::Socket;
 use super::{
     Family,
     batch::{self, Batch, DATA, ELEMENT_FLAGS, ELEMENTS, KEY, VALUE, VERDICT},
-    command::TableFamily,
+    command::{Command, Commands, TableFamily},
     element::{Element, Transaction},
     generation::own_batches,
     netlink::{self, attributes, bytes, text, value},
@@ -41,11 +41,17 @@ const ANONYMOUS_OR_TIMEOUT: u32 = 0x1 | 0x10;
 const COMPARED_ELEMENTS: usize = 256;
 const ATTEMPTS: usize = 5;
 
+/// By table, how many messages have been read about it.
+#[cfg(test)]
+pub static MESSAGES: parking_lot::Mutex<BTreeMap<String, usize>> = parking_lot::Mutex::new(BTreeMap::new());
+
+/// The hash of the rules of each chain that has any.
+type Chains = BTreeMap<(TableFamily, String), u64>;
+
 /// A summary of a table's rules and sets in all families.
 #[derive(Default)]
 pub struct Fingerprint {
-    /// `None` if the table has no rules.
-    rules: Option<u64>,
+    chains: Chains,
     sets: BTreeMap<(Family, Arc<str>), Digest>,
 }
 
@@ -64,18 +70,54 @@ impl Digest {
 
 impl Fingerprint {
     pub fn has_rules(&self) -> bool {
-        self.rules.is_some()
+        !self.chains.is_empty()
     }
 
     pub fn matches(&self, other: &Self) -> bool {
         let is_same = |(one, other): (&Digest, &Digest)| one == other || one.is_large() && other.is_large();
-        self.rules == other.rules
+        self.chains == other.chains
             && self.sets.keys().eq(other.sets.keys())
             && self.sets.values().zip(other.sets.values()).all(is_same)
     }
 
-    /// Accounts for the elements of a transaction, but not for its commands.
-    pub fn apply(&mut self, transaction: &Transaction) {
+    /// Accounts for a transaction that the kernel has accepted. It reads only the chains that this has written, whose
+    /// rules the kernel lists in another form than it takes them.
+    pub async fn follow(&mut self, table: &'static str, transaction: &Transaction) -> Result<(), Error> {
+        self.apply_to_sets(&transaction.commands);
+        self.apply_elements(transaction);
+        let written: BTreeSet<_> =
+            transaction.commands.chains().map(|(family, name)| (family, name.to_owned())).collect();
+        if written.is_empty() {
+            return Ok(());
+        }
+        for chain in &written {
+            self.chains.remove(chain);
+        }
+        let chains = read(move |reader| {
+            let mut chains = Chains::new();
+            for (family, name) in &written {
+                chains.extend(reader.chains(*family, &[(TABLE, table), (RULE_CHAIN, name.as_str())])?);
+            }
+            Ok(chains)
+        });
+        self.chains.extend(chains.await?);
+        Ok(())
+    }
+
+    fn apply_to_sets(&mut self, commands: &Commands) {
+        for (family, name, command) in &commands.0 {
+            let TableFamily::Ip(family) = *family else { continue };
+            let set = self.sets.entry((family, name.clone()));
+            match command {
+                // Packets fill the sets that have a capacity.
+                Command::AddSet(kind) if kind.capacity.is_none() => _ = set.or_default(),
+                Command::FlushSet => _ = set.and_modify(|digest| *digest = Digest::default()),
+                _ => {}
+            }
+        }
+    }
+
+    fn apply_elements(&mut self, transaction: &Transaction) {
         for element in &transaction.removed {
             let (digest, hash) = self.digest_and_hash(element);
             *digest = Digest { count: digest.count.saturating_sub(1), sum: digest.sum.wrapping_sub(hash) };
@@ -121,21 +163,15 @@ fn data(element: &[u8], part: u16) -> &[u8] {
 
 pub async fn fingerprint(table: &'static str, families: Vec<TableFamily>) -> Result<Fingerprint, Error> {
     read(move |reader| {
-        let mut hasher = DefaultHasher::new();
         let mut fingerprint = Fingerprint::default();
         for family in families.iter().copied() {
-            let mut rules = 0;
-            reader.dump(GET_RULE, family.number(), &[(TABLE, table)], |rule| {
-                (family, value(body(rule), RULE_CHAIN), value(body(rule), RULE_EXPRESSIONS)).hash(&mut hasher);
-                rules += 1;
-                true
-            })?;
-            if rules > 0 {
-                fingerprint.rules = Some(hasher.finish());
-                if let TableFamily::Ip(family) = family {
-                    read_sets(reader, family, table, &mut fingerprint)?;
-                }
+            let chains = reader.chains(family, &[(TABLE, table)])?;
+            if let TableFamily::Ip(family) = family
+                && !chains.is_empty()
+            {
+                read_sets(reader, family, table, &mut fingerprint)?;
             }
+            fingerprint.chains.extend(chains);
         }
         Ok(fingerprint)
     })
@@ -262,13 +298,32 @@ impl Reader {
         kind: u16,
         family: u8,
         filter: &[(u16, &str)],
-        take: impl FnMut(&[u8]) -> bool,
+        mut take: impl FnMut(&[u8]) -> bool,
     ) -> io::Result<()> {
         let socket = self.0.take().map_or_else(|| netlink::open(libc::NETLINK_NETFILTER), Ok)?;
         let mut payload = vec![family, 0, 0, 0];
         filter.iter().for_each(|(kind, text)| netlink::push_string(&mut payload, *kind, text));
+        let take = |message: &[u8]| {
+            #[cfg(test)]
+            if let Some((_, table)) = filter.first() {
+                *MESSAGES.lock().entry((*table).to_owned()).or_default() += 1;
+            }
+            take(message)
+        };
         self.0 = netlink::request(&socket, kind, true, &payload, take)?.then_some(socket);
         Ok(())
+    }
+
+    fn chains(&mut self, family: TableFamily, filter: &[(u16, &str)]) -> io::Result<Chains> {
+        let mut chains = Chains::new();
+        self.dump(GET_RULE, family.number(), filter, |rule| {
+            let hash = chains.entry((family, text(body(rule), RULE_CHAIN))).or_default();
+            let mut hasher = DefaultHasher::new();
+            (*hash, value(body(rule), RULE_EXPRESSIONS)).hash(&mut hasher);
+            *hash = hasher.finish();
+            true
+        })?;
+        Ok(chains)
     }
 
     /// Passes the attributes of each element to `take`, until that returns false.

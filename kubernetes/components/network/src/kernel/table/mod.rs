@@ -138,9 +138,8 @@ impl Table {
         if transaction.is_empty() {
             return Ok(self.written.is_some());
         }
-        let has_commands = !transaction.commands.is_empty();
-        // After commands the fingerprint is read again, which must not hide a foreign change.
-        if has_commands && !self.is_intact().await {
+        // Commands succeed on a table that another program has damaged, and would leave it so until the next check.
+        if !transaction.commands.is_empty() && !self.is_intact().await {
             return Ok(false);
         }
         let Some(mut written) = self.written.take() else { return Ok(false) };
@@ -153,20 +152,19 @@ impl Table {
             transaction.removed.iter().for_each(|element| batch.delete(element));
             transaction.added.iter().for_each(|element| batch.add(element));
         }
-        let committed = match has_commands {
-            true => generation::commit(socket, batch).await,
-            false => generation::commit_elements(socket, batch).await,
+        // Adding a set that exists, or flushing an empty one, may be no transaction to the kernel.
+        let has_elements = !transaction.removed.is_empty() || !transaction.added.is_empty();
+        let committed = match has_elements || transaction.commands.chains().next().is_some() {
+            true => generation::commit_counted(socket, batch).await,
+            false => generation::commit(socket, batch).await,
         };
         if let Err(error) = committed {
             debug!(%error, "replacing the nftables table");
             return Ok(false);
         }
-        written.fingerprint.apply(transaction);
-        if has_commands {
-            self.read_back(true, written.fingerprint).await?;
-        } else {
-            self.written = Some(written);
-        }
+        written.fingerprint.follow(self.name, transaction).await?;
+        // A flush may have come between the write and the read.
+        self.written = written.fingerprint.has_rules().then_some(written);
         Ok(true)
     }
 
@@ -207,7 +205,7 @@ impl Table {
         Ok(())
     }
 
-    /// Whether the table is as it was last written. Costs one netlink request while only our elements change.
+    /// Whether the table is as it was last written. Costs one netlink request while there are only our updates.
     pub async fn is_intact(&mut self) -> bool {
         let Some(written) = &mut self.written else { return false };
         let generation = self.generation.read().await;

@@ -6,6 +6,7 @@ use crate::kernel::{
     command::{SetType, Values},
     element::{Key, Value},
     exec,
+    ruleset::MESSAGES,
 };
 
 fn definition() -> Commands {
@@ -109,6 +110,62 @@ fn a_large_set_is_followed_while_it_shrinks_and_its_flush_is_noticed() {
         assert!(is_intact_after(&mut table, "add table inet other").await);
         update(&mut table, Vec::new(), addresses(0..1000)).await;
         assert!(!is_intact_after(&mut table, "flush set ip t addresses").await);
+    });
+}
+
+#[test]
+fn a_changed_chain_is_read_back_alone_and_makes_no_table_due_for_a_check() {
+    in_namespace(async |_| {
+        let mut table = Table::new("counted");
+        let mut commands = definition();
+        for number in 0..200 {
+            commands.chain(Family::V4, &format!("chain-{number}"), [Rule::new(Family::V4).accept()]);
+        }
+        table.ensure(&commands).await.unwrap();
+        let before = table.generation.read().await;
+        MESSAGES.lock().remove("counted");
+
+        let mut change = Transaction::default();
+        change.commands.chain(Family::V4, "chain-7", [Rule::new(Family::V4).drop()]);
+        assert!(table.update(&change).await.unwrap());
+        assert!(table.is_intact().await);
+        assert_eq!(MESSAGES.lock().remove("counted"), Some(1));
+        assert_eq!(table.generation.read().await, before);
+        assert!(!is_intact_after(&mut table, "flush chain ip counted chain-7").await);
+    });
+}
+
+#[test]
+fn after_any_updates_the_fingerprint_is_that_of_the_whole_table() {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    in_namespace(async |mut table| {
+        let mut random = StdRng::seed_from_u64(1);
+        let mut next_address = 0;
+        for step in 0..60 {
+            let mut change = Transaction::default();
+            let chain = format!("chain-{}", random.random_range(0..3));
+            let set = format!("set-{}", random.random_range(0..3));
+            let kind = SetType::new(&[Field::Source], Values::None);
+            let rule = Rule::new(Family::V4).protocol(Protocol::Tcp).within(Field::Port, [(1, 2), (9, 10 + step)]);
+            match random.random_range(0..6) {
+                0 | 1 => change.commands.chain(Family::V4, &chain, vec![rule.accept(); random.random_range(0..3)]),
+                2 => change.commands.delete_chain(Family::V4, &chain),
+                3 => change.commands.add_set(Family::V4, &set, kind),
+                4 => {
+                    change.commands.add_set(Family::V4, &set, kind);
+                    change.commands.flush_set(Family::V4, &set);
+                }
+                _ => {
+                    change.commands.add_set(Family::V4, &set, kind);
+                    let added = addresses(next_address..next_address + 150).into_iter();
+                    change.added.extend(added.map(|element| Element { set: set.as_str().into(), ..element }));
+                    next_address += 150;
+                }
+            }
+            assert!(table.update(&change).await.unwrap(), "step {step}");
+            let whole = fingerprint(table.name, table.families.clone()).await.unwrap();
+            assert!(whole.matches(&table.written.as_ref().unwrap().fingerprint), "step {step}");
+        }
     });
 }
 
