@@ -168,7 +168,21 @@ impl Cluster {
 
     /// The policies that apply to a pod.
     pub fn policies_of(&self, pod: &Pod) -> BTreeSet<Key> {
-        let candidates = self.policy_index.candidates(pod, None).into_iter();
+        self.policies_among(&self.policy_index, pod)
+    }
+
+    /// An index of those of the policies that exist, for [`Self::policies_among`].
+    pub fn index_of(&self, keys: &BTreeSet<Key>) -> SelectorIndex<Key> {
+        let mut index = SelectorIndex::default();
+        for (key, (_, selector)) in keys.iter().filter_map(|key| self.policies.get_key_value(key)) {
+            index.insert(key, selector);
+        }
+        index
+    }
+
+    /// The policies in the index that apply to a pod.
+    pub fn policies_among(&self, index: &SelectorIndex<Key>, pod: &Pod) -> BTreeSet<Key> {
+        let candidates = index.candidates(pod, None).into_iter();
         candidates.filter(|key| self.policies[*key].1.matches(pod, None)).cloned().collect()
     }
 

@@ -14,6 +14,7 @@
 mod applied;
 mod blocks;
 mod cluster;
+mod counted;
 mod gate;
 mod plan;
 mod ports;

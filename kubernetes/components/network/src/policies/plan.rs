@@ -2,7 +2,8 @@
 //!
 //! The maps `ingress` and `egress` lead from each isolated pod of the node to a chain that tries the pod's policies.
 //! Chains and sets exist only for the policies that apply to a pod of this node. A pod of another node is only a member
-//! of sets, so its changes need no rule.
+//! of sets, so its changes need no rule. A changed policy rewrites its own chains, and those of its pods only if they
+//! have other chains to try.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -16,6 +17,7 @@ use api_types::Str;
 use super::{
     Options,
     cluster::{Changes, Cluster, DNS_NAMESPACE, Owner},
+    counted::{Change, Counted},
     ports,
     proxy::PROXIES,
     rules::{Context, Direction, NAMED_PORT, PodSet, PolicyRules, pod_chain},
@@ -33,8 +35,8 @@ pub const UNKNOWN_DESTINATION: &str = "unknown-destination";
 pub const LOCAL_PODS: &str = "pods";
 const EMPTIED_MAX: usize = 1000;
 
-/// The rules of each chain.
-type Chains = BTreeMap<String, Arc<[Rule]>>;
+/// The chain of a pod for each direction in which it is isolated.
+type PodChains = BTreeMap<Direction, String>;
 /// The name of a set that has an address, and the port that follows the address in the key.
 type Membership = (Arc<str>, Option<(Protocol, u16)>);
 
@@ -43,12 +45,18 @@ pub struct Planner {
     options: Options,
     /// The pods of this node.
     local: BTreeMap<IpAddr, LocalPod>,
-    /// The policies that apply to them.
+    /// The pods of this node to which each policy applies, if there are any.
+    selected: BTreeMap<Key, BTreeSet<IpAddr>>,
+    /// The rules of those policies.
     policies: BTreeMap<Key, PolicyRules>,
-    chains: Chains,
-    /// The elements of `pods`, `proxies`, `ingress` and `egress`.
-    local_elements: BTreeSet<Element>,
-    sets: BTreeMap<Arc<str>, PodSet>,
+    /// What `pods`, `ingress` and `egress` have.
+    pod_chains: BTreeMap<IpAddr, PodChains>,
+    /// What `proxies` has.
+    proxies: BTreeSet<IpAddr>,
+    /// What [`UNKNOWN_DESTINATION`] does. It is `None` before the first plan.
+    passes_broadcasts: Option<bool>,
+    chains: Counted<String, Arc<[Rule]>>,
+    sets: Counted<Arc<str>, PodSet>,
     set_index: SelectorIndex<Arc<str>>,
     /// The elements of `sets`, in order, by address.
     memberships: HashMap<IpAddr, Vec<Membership>>,
@@ -61,6 +69,15 @@ struct LocalPod {
     policies: BTreeSet<Key>,
 }
 
+/// What one plan has yet to bring up to date.
+#[derive(Default)]
+struct Pending {
+    /// Those that have changed, or have gained or lost a pod.
+    policies: BTreeSet<Key>,
+    /// Those that have come or gone, or may have other chains to try.
+    pods: BTreeSet<IpAddr>,
+}
+
 impl Planner {
     /// The planner starts with a table that has only the empty sets `pods`, `proxies`, `ingress` and `egress`.
     pub fn new(family: Family, options: Options) -> Self {
@@ -68,10 +85,13 @@ impl Planner {
             family,
             options,
             local: BTreeMap::new(),
+            selected: BTreeMap::new(),
             policies: BTreeMap::new(),
-            chains: Chains::new(),
-            local_elements: BTreeSet::new(),
-            sets: BTreeMap::new(),
+            pod_chains: BTreeMap::new(),
+            proxies: BTreeSet::new(),
+            passes_broadcasts: None,
+            chains: Counted::default(),
+            sets: Counted::default(),
             set_index: SelectorIndex::default(),
             memberships: HashMap::new(),
             emptied: 0,
@@ -85,8 +105,7 @@ impl Planner {
 
     /// Whether the address belongs to a pod of this node that a policy isolates in this direction.
     pub fn isolates(&self, address: IpAddr, direction: Direction) -> bool {
-        let mut policies = self.local.get(&address).into_iter().flat_map(|pod| &pod.policies);
-        policies.any(|key| self.policies[key].chains.contains_key(&direction))
+        self.pod_chains.get(&address).is_some_and(|chains| chains.contains_key(&direction))
     }
 
     /// Adds to `transaction` what these changes require.
@@ -94,27 +113,31 @@ impl Planner {
         let family = self.family;
         let mut addresses: Vec<IpAddr> =
             changes.addresses.iter().copied().filter(|it| Family::of(*it) == family).collect();
-        let known = self.policies.len();
-        if changes.dns {
-            self.policies.clear();
+        let is_first = self.passes_broadcasts.is_none();
+        let mut pending = Pending::default();
+        self.follow_pods(cluster, &addresses, &mut pending);
+        self.follow_selectors(cluster, &changes.policies, &mut pending);
+        self.translate_policies(cluster, changes, &mut pending);
+        addresses.extend(self.write_sets(cluster, &mut transaction.commands));
+
+        let mut before = BTreeSet::new();
+        let mut after = BTreeSet::new();
+        for address in &pending.pods {
+            before.extend(self.elements_of_pod(*address));
+            self.replace_pod_chains(*address);
+            after.extend(self.elements_of_pod(*address));
         }
-        for key in &changes.policies {
-            self.policies.remove(key);
+        if is_first || changes.proxies {
+            before.extend(self.elements_of_proxies());
+            self.proxies = cluster.proxy_addresses(family).collect();
+            after.extend(self.elements_of_proxies());
         }
-        let has_stale_rules = self.policies.len() < known || self.chains.is_empty();
-        let mut removed = Vec::new();
-        let mut added = Vec::new();
-        if self.update_local_pods(cluster, changes, &addresses) || has_stale_rules || changes.proxies {
-            self.translate_policies(cluster);
-            addresses.extend(self.update_sets(cluster, &mut transaction.commands));
-            let (chains, mut elements) = self.chains_and_local_elements();
-            let proxies = cluster.proxy_addresses(family).map(element::Key::Address);
-            elements.extend(proxies.map(|key| Element { set: PROXIES.into(), key, value: Value::None }));
-            self.write_chains(chains, &mut transaction.commands);
-            removed.extend(self.local_elements.difference(&elements).cloned());
-            added.extend(elements.difference(&self.local_elements).cloned());
-            self.local_elements = elements;
+        self.write_chains(&mut transaction.commands);
+        if is_first || !pending.pods.is_empty() {
+            self.write_unknown_destination(&mut transaction.commands);
         }
+        let mut removed: Vec<Element> = before.difference(&after).cloned().collect();
+        let mut added: Vec<Element> = after.difference(&before).cloned().collect();
         for address in addresses {
             let new = cluster.owner(address).map_or_else(Vec::new, |owner| self.memberships_of(owner));
             let old = self.memberships.remove(&address).unwrap_or_default();
@@ -125,7 +148,7 @@ impl Planner {
                 Element { set: set.clone(), key, value: Value::None }
             };
             // A set that is no longer used has been flushed.
-            let left = old.iter().filter(|it| new.binary_search(it).is_err() && self.sets.contains_key(&it.0));
+            let left = old.iter().filter(|it| new.binary_search(it).is_err() && self.sets.get(&it.0).is_some());
             removed.extend(left.map(element));
             added.extend(new.iter().filter(|it| old.binary_search(it).is_err()).map(element));
             if !new.is_empty() {
@@ -143,68 +166,115 @@ impl Planner {
         owner.is_claimed || owner.pod.spec.node_name == self.options.node
     }
 
-    /// Returns whether a pod of this node has come or gone, or has other policies now.
-    fn update_local_pods(&mut self, cluster: &Cluster, changes: &Changes, addresses: &[IpAddr]) -> bool {
-        let namespaces: BTreeSet<&str> = changes.policies.iter().map(|key| key.namespace.as_str()).collect();
-        let mut beside_policies = Vec::new();
-        if !namespaces.is_empty() {
-            let pods = self.local.iter().filter(|(_, pod)| namespaces.contains(pod.namespace.as_str()));
-            beside_policies.extend(pods.map(|(address, _)| *address));
-        }
-        let mut has_changed = false;
-        for address in addresses.iter().chain(&beside_policies) {
+    /// Finds the policies of the pods at these addresses.
+    fn follow_pods(&mut self, cluster: &Cluster, addresses: &[IpAddr], pending: &mut Pending) {
+        let none = BTreeSet::new();
+        for address in addresses {
             let old = self.local.remove(address);
             let new = cluster.owner(*address).filter(|owner| self.is_local(*owner)).map(|Owner { pod, .. }| LocalPod {
                 namespace: pod.metadata.namespace.clone(),
                 policies: cluster.policies_of(pod),
             });
-            has_changed |= old.as_ref().map(|pod| &pod.policies) != new.as_ref().map(|pod| &pod.policies);
+            if old.is_some() != new.is_some() {
+                pending.pods.insert(*address);
+            }
+            let [before, after] = [&old, &new].map(|pod| pod.as_ref().map_or(&none, |pod| &pod.policies));
+            self.reselect(*address, before, after, pending);
             self.local.extend(new.map(|pod| (*address, pod)));
         }
-        has_changed
     }
 
-    /// Keeps the rules of the policies that still apply to a pod of this node, and adds those that are missing.
-    fn translate_policies(&mut self, cluster: &Cluster) {
-        let used: BTreeSet<&Key> = self.local.values().flat_map(|pod| &pod.policies).collect();
-        self.policies.retain(|key, _| used.contains(key));
-        let context = Context {
-            family: self.family,
-            dns_servers: &self.options.dns,
-            dns_namespace: cluster.namespace(DNS_NAMESPACE),
-        };
-        for key in used {
-            if !self.policies.contains_key(key) {
-                let rules = cluster.policy(key).map(|policy| match cluster.budget.refuses(key) {
-                    true => PolicyRules::closed(policy),
-                    false => PolicyRules::new(policy, &context),
-                });
-                self.policies.insert(key.clone(), rules.unwrap_or_default());
-            }
+    /// Finds the pods of these policies.
+    fn follow_selectors(&mut self, cluster: &Cluster, policies: &BTreeSet<Key>, pending: &mut Pending) {
+        if policies.is_empty() {
+            return;
         }
+        let index = cluster.index_of(policies);
+        let namespaces: BTreeSet<&str> = policies.iter().map(|key| key.namespace.as_str()).collect();
+        let mut local = std::mem::take(&mut self.local);
+        for (address, pod) in local.iter_mut().filter(|(_, pod)| namespaces.contains(pod.namespace.as_str())) {
+            let owner = cluster.owner(*address).expect("an address that has lost its pod is among the changes");
+            let before: BTreeSet<Key> = pod.policies.intersection(policies).cloned().collect();
+            let after = cluster.policies_among(&index, owner.pod);
+            self.reselect(*address, &before, &after, pending);
+            for key in &before {
+                pod.policies.remove(key);
+            }
+            pod.policies.extend(after);
+        }
+        self.local = local;
+    }
+
+    /// Moves a pod from the policies `before` to those `after`.
+    fn reselect(&mut self, address: IpAddr, before: &BTreeSet<Key>, after: &BTreeSet<Key>, pending: &mut Pending) {
+        for key in before.symmetric_difference(after) {
+            let pods = self.selected.entry(key.clone()).or_default();
+            if after.contains(key) {
+                pods.insert(address);
+            } else {
+                pods.remove(&address);
+            }
+            if pods.is_empty() {
+                self.selected.remove(key);
+            }
+            pending.policies.insert(key.clone());
+            pending.pods.insert(address);
+        }
+    }
+
+    /// Leaves exactly the policies that apply to a pod of this node with rules, and those up to date.
+    fn translate_policies(&mut self, cluster: &Cluster, changes: &Changes, pending: &mut Pending) {
+        pending.policies.extend(changes.policies.iter().cloned());
+        if changes.dns {
+            pending.policies.extend(self.policies.keys().cloned());
+        }
+        for key in &pending.policies {
+            let is_used = self.selected.contains_key(key);
+            let is_stale = changes.dns || changes.policies.contains(key);
+            if !is_stale && is_used == self.policies.contains_key(key) {
+                continue;
+            }
+            let old = self.policies.remove(key).unwrap_or_default();
+            old.chains_with_rules().for_each(|chain| self.chains.release(&chain.name));
+            old.sets.keys().for_each(|name| self.sets.release(name));
+            if !is_used {
+                continue;
+            }
+            let new = self.translate(cluster, key);
+            new.chains_with_rules().for_each(|chain| self.chains.hold(&chain.name, &chain.rules));
+            new.sets.iter().for_each(|(name, set)| self.sets.hold(name, set));
+            if new.outline() != old.outline() {
+                pending.pods.extend(&self.selected[key]);
+            }
+            self.policies.insert(key.clone(), new);
+        }
+    }
+
+    fn translate(&self, cluster: &Cluster, key: &Key) -> PolicyRules {
+        let policy = cluster.policy(key).expect("a deleted policy selects no pod");
+        if cluster.budget.refuses(key) {
+            return PolicyRules::closed(policy);
+        }
+        let dns_namespace = cluster.namespace(DNS_NAMESPACE);
+        PolicyRules::new(policy, &Context { family: self.family, dns_servers: &self.options.dns, dns_namespace })
     }
 
     /// Creates the sets that are newly used and empties the unused ones. Returns the addresses of their members.
-    fn update_sets(&mut self, cluster: &Cluster, commands: &mut Commands) -> Vec<IpAddr> {
-        let used: BTreeMap<&Arc<str>, &PodSet> = self.policies.values().flat_map(|policy| &policy.sets).collect();
+    fn write_sets(&mut self, cluster: &Cluster, commands: &mut Commands) -> Vec<IpAddr> {
         let mut changed: Vec<PodSet> = Vec::new();
-        self.sets.retain(|name, set| {
-            let is_used = used.contains_key(name);
-            if !is_used {
-                commands.flush_set(self.family, name);
+        // A set is named after its definition, so it only comes or goes.
+        for Change { name, old, new } in self.sets.take_changes() {
+            if let Some(set) = old {
+                commands.flush_set(self.family, &name);
                 self.emptied += 1;
-                self.set_index.remove(name, &set.selector);
-                changed.push(set.clone());
+                self.set_index.remove(&name, &set.selector);
+                changed.push(set);
             }
-            is_used
-        });
-        for (name, set) in used {
-            if !self.sets.contains_key(name) {
+            if let Some(set) = new {
                 let key = if set.ports.is_empty() { &[Field::Source] } else { NAMED_PORT };
-                commands.add_set(self.family, name, SetType::new(key, Values::None));
-                self.set_index.insert(name, &set.selector);
-                self.sets.insert(name.clone(), set.clone());
-                changed.push(set.clone());
+                commands.add_set(self.family, &name, SetType::new(key, Values::None));
+                self.set_index.insert(&name, &set.selector);
+                changed.push(set);
             }
         }
         let selectors: Vec<&PodSelector> =
@@ -217,61 +287,68 @@ impl Planner {
         addresses
     }
 
-    fn chains_and_local_elements(&self) -> (Chains, BTreeSet<Element>) {
-        let of_policies = self.policies.values().flat_map(|policy| policy.chains.values());
-        // A policy without rules costs nothing of the budget, so there may be any number of them.
-        let of_policies = of_policies.filter(|chain| !chain.rules.is_empty());
-        let mut chains: Chains = of_policies.map(|chain| (chain.name.clone(), chain.rules.clone())).collect();
-        let mut elements = BTreeSet::new();
-        let mut passes_broadcasts = true;
-        for (address, pod) in &self.local {
-            let key = element::Key::Address(*address);
-            elements.insert(Element { set: LOCAL_PODS.into(), key, value: Value::None });
-            for direction in Direction::ALL {
-                let policies = pod.policies.iter().filter_map(|policy| self.policies[policy].chains.get(&direction));
-                if !self.isolates(*address, direction) {
-                    continue;
-                }
-                let with_rules = policies.filter(|chain| !chain.rules.is_empty());
-                let chain = pod_chain(self.family, direction, &with_rules.map(|chain| chain.name.as_str()).collect());
-                elements.insert(Element {
-                    set: direction.name().into(),
-                    key,
-                    value: Value::Goto(chain.name.as_str().into()),
-                });
-                chains.insert(chain.name, chain.rules);
-                // A broadcast would reach isolated pods too, so it passes only if there are none.
-                passes_broadcasts &= direction != Direction::Ingress;
-            }
+    fn replace_pod_chains(&mut self, address: IpAddr) {
+        for name in self.pod_chains.remove(&address).unwrap_or_default().values() {
+            self.chains.release(name);
         }
-        let broadcast =
-            Rule::new(self.family).equals_any(Field::PacketType, [libc::PACKET_BROADCAST, libc::PACKET_MULTICAST]);
-        let unknown = passes_broadcasts.then(|| broadcast.accept()).into_iter().chain([Rule::new(self.family).drop()]);
-        chains.insert(UNKNOWN_DESTINATION.into(), unknown.collect());
-        (chains, elements)
+        let Some(pod) = self.local.get(&address) else { return };
+        let mut chains = PodChains::new();
+        for direction in Direction::ALL {
+            let policies = pod.policies.iter().filter_map(|policy| self.policies[policy].chains.get(&direction));
+            if policies.clone().next().is_none() {
+                continue;
+            }
+            let with_rules = policies.filter(|chain| !chain.rules.is_empty());
+            let chain = pod_chain(self.family, direction, &with_rules.map(|chain| chain.name.as_str()).collect());
+            self.chains.hold(&chain.name, &chain.rules);
+            chains.insert(direction, chain.name);
+        }
+        self.pod_chains.insert(address, chains);
+    }
+
+    fn elements_of_pod(&self, address: IpAddr) -> Vec<Element> {
+        let Some(chains) = self.pod_chains.get(&address) else { return Vec::new() };
+        let element = |set: &str, value| Element { set: set.into(), key: element::Key::Address(address), value };
+        let gotos =
+            chains.iter().map(|(direction, chain)| element(direction.name(), Value::Goto(chain.as_str().into())));
+        gotos.chain([element(LOCAL_PODS, Value::None)]).collect()
+    }
+
+    fn elements_of_proxies(&self) -> impl Iterator<Item = Element> {
+        let keys = self.proxies.iter().copied().map(element::Key::Address);
+        keys.map(|key| Element { set: PROXIES.into(), key, value: Value::None })
     }
 
     /// Unused chains, like unused sets, are only emptied, because the kernel may still refer to them. They disappear
     /// when the table is replaced.
-    fn write_chains(&mut self, next: Chains, commands: &mut Commands) {
+    fn write_chains(&mut self, commands: &mut Commands) {
+        let changes = self.chains.take_changes();
         // A rule can jump only to a chain that exists.
-        for name in next.keys().filter(|name| !self.chains.contains_key(*name)) {
-            commands.chain(self.family, name, []);
+        for change in changes.iter().filter(|change| change.old.is_none()) {
+            commands.chain(self.family, &change.name, []);
         }
-        for (name, rules) in next.iter().filter(|(name, rules)| self.chains.get(*name) != Some(rules)) {
-            commands.chain(self.family, name, rules.clone());
+        for Change { name, new, .. } in changes {
+            self.emptied += usize::from(new.is_none());
+            commands.chain(self.family, &name, new.unwrap_or_default());
         }
-        for name in self.chains.keys().filter(|name| !next.contains_key(*name)) {
-            commands.chain(self.family, name, []);
-            self.emptied += 1;
+    }
+
+    fn write_unknown_destination(&mut self, commands: &mut Commands) {
+        // A broadcast would reach isolated pods too, so it passes only if there are none.
+        let passes = !self.pod_chains.values().any(|chains| chains.contains_key(&Direction::Ingress));
+        if self.passes_broadcasts.replace(passes) == Some(passes) {
+            return;
         }
-        self.chains = next;
+        let broadcast =
+            Rule::new(self.family).equals_any(Field::PacketType, [libc::PACKET_BROADCAST, libc::PACKET_MULTICAST]);
+        let rules = passes.then(|| broadcast.accept()).into_iter().chain([Rule::new(self.family).drop()]);
+        commands.chain(self.family, UNKNOWN_DESTINATION, Vec::from_iter(rules));
     }
 
     fn memberships_of(&self, owner: Owner<'_>) -> Vec<Membership> {
         let mut memberships = Vec::new();
         for name in self.set_index.candidates(owner.pod, owner.namespace) {
-            let set = &self.sets[name];
+            let set = self.sets.get(name).expect("the index has only the sets that are used");
             if set.only_local && !self.is_local(owner) || !set.selector.matches(owner.pod, owner.namespace) {
                 continue;
             }

@@ -139,6 +139,16 @@ impl PolicyRules {
         Self { chains: directions.map(chain).collect(), sets: BTreeMap::new() }
     }
 
+    /// The chains that the table has. A policy without rules costs nothing of the budget, so there may be any number.
+    pub fn chains_with_rules(&self) -> impl Iterator<Item = &Chain> {
+        self.chains.values().filter(|chain| !chain.rules.is_empty())
+    }
+
+    /// All that the chains of its pods depend on: the directions that it isolates, and whether each has rules.
+    pub fn outline(&self) -> [Option<bool>; 2] {
+        Direction::ALL.map(|direction| self.chains.get(&direction).map(|chain| !chain.rules.is_empty()))
+    }
+
     pub fn new(policy: &NetworkPolicy, context: &Context<'_>) -> Self {
         let mut translated = Self::default();
         for direction in Direction::ALL.into_iter().filter(|direction| direction.applies(policy)) {
@@ -254,6 +264,8 @@ fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
 
 /// The chain that tries these policies' chains and ends with `drop`. Pods with the same policies share it.
 pub fn pod_chain(family: Family, direction: Direction, policies: &BTreeSet<&str>) -> Chain {
+    #[cfg(test)]
+    super::tests::JUMPS.set(super::tests::JUMPS.get() + policies.len());
     let rules = policies.iter().map(|chain| kernel::Rule::new(family).jump(chain));
     let rules = rules.chain([kernel::Rule::new(family).drop()]);
     Chain { name: format!("{}-{}", direction.name(), hash(policies)), rules: rules.collect() }

@@ -32,6 +32,8 @@ use crate::{
 thread_local! {
     /// How often a selector has been compared with a pod.
     pub static MATCHES: Cell<usize> = const { Cell::new(0) };
+    /// How many jumps from a pod's chain to a policy's have been planned.
+    pub static JUMPS: Cell<usize> = const { Cell::new(0) };
 }
 
 const NODE: &str = "here";
@@ -510,6 +512,34 @@ fn a_pod_change_costs_work_only_for_the_policies_that_it_concerns() {
     assert_eq!(change(pod(1007, "far", 8)), (1, 1));
     assert_eq!(change(pod(2000, "far", 9)), (0, 1));
     assert_eq!(change(pod(2001, NODE, 9)), (0, 3), "it is a peer, a pod of this node, and isolated");
+}
+
+#[test]
+fn a_changed_policy_costs_the_same_beside_any_number_of_others() {
+    let policy = |number: usize, port: u16| {
+        let peer = json!({"podSelector": {"matchLabels": {"app": number.to_string()}}});
+        let spec = json!({"ingress": [{"from": [peer], "ports": [{"port": port, "protocol": "TCP"}]}]});
+        json!({"metadata": {"namespace": "a", "name": format!("policy-{number}")}, "spec": spec})
+    };
+    for policies in [20, 200] {
+        let mut node = Node::new();
+        for number in 0..5 {
+            let metadata = json!({"namespace": "a", "name": format!("pod-{number}")});
+            let status = json!({"podIP": format!("10.1.0.{number}")});
+            node.pod(json!({"metadata": metadata, "spec": {"nodeName": NODE}, "status": status}), true);
+        }
+        (0..policies).for_each(|number| node.policy(policy(number, 80), true));
+        node.sync();
+        MATCHES.take();
+        JUMPS.take();
+
+        node.policy(policy(7, 81), true);
+        let transaction = node.sync();
+        assert_eq!(JUMPS.take(), 0);
+        assert_eq!(MATCHES.take(), 6, "with each pod, and its peer with the Ingress proxy");
+        assert_eq!(transaction.commands.0.len(), 1);
+        assert_eq!(node.kernel.contents(), node.planned_from_nothing().contents());
+    }
 }
 
 #[test]
