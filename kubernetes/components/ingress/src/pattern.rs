@@ -24,6 +24,8 @@ const MAX_BACKTRACKING_SUBJECT: usize = 8 * 1024;
 const ALLOWANCE: Duration = Duration::from_millis(50);
 /// For how many plans a verdict is kept without being asked for. The controller and the node plan at the same time.
 const VERDICT_PLANS: u64 = 8;
+/// Plans of a few Ingresses do not ask for the others' verdicts, so they count as one only after this many new ones.
+const VERDICTS_PER_PLAN: usize = 1000;
 /// PCRE's `$` also matches before a final line feed.
 const END: &str = r"(?:\n?\z)";
 
@@ -46,10 +48,12 @@ pub type Groups = [Range<usize>; 10];
 
 static VERDICTS: LazyLock<Mutex<Verdicts>> = LazyLock::new(Mutex::default);
 
-/// Every plan asks for all verdicts again, so a cache of any fixed size would miss them all once they do not fit.
+/// Every complete plan asks for all verdicts again, so a cache of any fixed size would miss them all once they do not fit.
 #[derive(Default)]
 struct Verdicts {
     plans: u64,
+    /// Since `plans` last changed.
+    inserted: usize,
     /// Each with the value of `plans` when it was last asked for.
     by_text: HashMap<String, (u64, Result<(), String>)>,
 }
@@ -63,9 +67,14 @@ impl Verdicts {
 
     fn insert(&mut self, text: &str, verdict: Result<(), String>) {
         self.by_text.insert(text.to_owned(), (self.plans, verdict));
+        self.inserted += 1;
     }
 
-    fn end_plan(&mut self) {
+    fn end_plan(&mut self, is_complete: bool) {
+        if !is_complete && self.inserted < VERDICTS_PER_PLAN {
+            return;
+        }
+        self.inserted = 0;
         self.plans += 1;
         self.by_text.retain(|_, (asked, _)| self.plans - *asked <= VERDICT_PLANS);
     }
@@ -84,8 +93,8 @@ pub fn check(text: &str) -> Result<(), String> {
 }
 
 /// Forgets the verdicts that the last plans have not asked for.
-pub fn end_plan() {
-    VERDICTS.lock().end_plan();
+pub fn end_plan(is_complete: bool) {
+    VERDICTS.lock().end_plan(is_complete);
 }
 
 /// The most bytes that a pattern's compiled form may take.
@@ -433,7 +442,8 @@ mod tests {
         verdicts.insert("unused", Ok(()));
         for _ in 0..=VERDICT_PLANS {
             assert!(texts.iter().all(|text| verdicts.get(text).is_some()));
-            verdicts.end_plan();
+            verdicts.end_plan(true);
+            (0..=VERDICT_PLANS).for_each(|_| verdicts.end_plan(false));
         }
         assert_eq!((verdicts.by_text.len(), verdicts.get("unused")), (texts.len(), None));
     }

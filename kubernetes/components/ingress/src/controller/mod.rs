@@ -6,10 +6,17 @@ mod expiry;
 mod gateway;
 mod service;
 mod status;
+#[cfg(test)]
+mod tests;
 mod warnings;
 mod workers;
 
-use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::{Client, DeleteOptions, Error, Key, Patch, Selection};
 use api_types::{
@@ -28,7 +35,10 @@ use crate::{
         CLOUD_KEY, NODE_LABEL, NODE_PORTS, NODE_STATE, Objects, RECORD, RECORD_KEY, SERVING, Sources, Used, Watched,
         is_chosen,
     },
-    plan::{self, Plan, Problem, Subject},
+    plan::{
+        self, Plan, Problem, Subject,
+        parts::{Change, Differences},
+    },
 };
 
 /// The field manager, and the source of events.
@@ -44,22 +54,7 @@ pub fn run(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static,
     Box::pin(async move {
         let client = client.with_user_agent(NAME);
         class::create(&client, started).await?;
-        let issuer = acme::Issuer::new(&client);
-        let mut controller = Controller {
-            objects: Objects::new(&client, &client).await,
-            gateways: gateway::Writer::new(client.clone()),
-            warnings: Warnings::start(client.clone(), issuer.warnings.subscribe()),
-            issuer,
-            expiry: expiry::Metrics,
-            nodes: Watched::new(client.informer()).await,
-            client,
-            has_cloud,
-            sources: None,
-            service: None,
-            copies: None,
-            workers: None,
-            with_status: HashSet::new(),
-        };
+        let mut controller = Controller::new(client, has_cloud).await;
         loop {
             let synced = controller.sync().await;
             if let Err(error) = &synced {
@@ -67,7 +62,8 @@ pub fn run(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static,
             }
             let wait = if synced.is_ok() { WARN_EVERY } else { RETRY_AFTER };
             // No event says that a write would succeed now.
-            let _ = tokio::time::timeout(wait, controller.changed()).await;
+            let has_waited = tokio::time::timeout(wait, controller.changed()).await.is_err();
+            controller.is_all_due |= has_waited || synced.is_err();
             // A burst of changes is handled together, and no event marks its end.
             sleep(Duration::from_millis(50)).await;
         }
@@ -81,9 +77,9 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
         let all = Selection::all();
         let classes: Vec<_> = client.api::<IngressClass>().list(&all).await?.into_iter().map(Into::into).collect();
         let has_address = |ingress: &Ingress| !ingress.status.load_balancer.ingress.is_empty();
-        let ingresses = client.api().list_matching(&all, has_address).await?.into_iter().map(Into::into).collect();
-        for ingress in plan::ingress::class::select(ingresses, &classes) {
-            status::write(&client, &ingress, &[]).await?;
+        let ingresses = client.api().list_matching(&all, has_address).await?;
+        for ingress in ingresses.iter().filter(|ingress| plan::ingress::class::selects(&classes, ingress)) {
+            status::write(&client, ingress, &[]).await?;
         }
         gateway::remove(&client).await?;
         service::remove(&client).await?;
@@ -126,15 +122,46 @@ struct Controller {
     /// The workers that were last granted access.
     workers: Option<Vec<String>>,
     /// The UIDs of the Ingresses that were ours at the last sync, or have left and may still have our addresses.
-    with_status: HashSet<Str>,
+    with_status: BTreeMap<Key, Str>,
+    /// Without the routes, which are most of a plan and which only nodes need.
+    plan: Plan,
+    /// [`Plan::record`].
+    record: String,
+    /// Whether the next sync must do more than follow the change of the plan, as after a change of the nodes.
+    is_all_due: bool,
+    /// The Ingresses whose status the next sync must check.
+    statuses_due: BTreeSet<Key>,
 }
 
 impl Controller {
+    async fn new(client: Client, has_cloud: bool) -> Self {
+        let issuer = acme::Issuer::new(&client);
+        Self {
+            objects: Objects::new(&client, &client).await,
+            gateways: gateway::Writer::new(client.clone()),
+            warnings: Warnings::start(client.clone(), issuer.warnings.subscribe()),
+            issuer,
+            expiry: expiry::Metrics,
+            nodes: Watched::new(client.informer()).await,
+            client,
+            has_cloud,
+            sources: None,
+            service: None,
+            copies: None,
+            workers: None,
+            with_status: BTreeMap::new(),
+            plan: Plan::default(),
+            record: String::new(),
+            is_all_due: true,
+            statuses_due: BTreeSet::new(),
+        }
+    }
+
     async fn changed(&mut self) {
         tokio::select! {
             () = self.objects.changed(true) => {}
             () = self.gateways.changed() => {}
-            () = self.nodes.changed_where(is_chosen) => {}
+            () = self.nodes.changed_where(is_chosen) => self.is_all_due = true,
             Some(()) = OptionFuture::from(self.sources.as_mut().map(Sources::changed)) => {}
             Some(()) = OptionFuture::from(self.service.as_mut().map(service::Writer::changed)) => {}
         }
@@ -142,44 +169,64 @@ impl Controller {
 
     /// A write that is rejected does not hold up the others. The first error is returned.
     async fn sync(&mut self) -> Result<(), Error> {
+        let changes = self.objects.take_changes();
+        self.statuses_due.extend(changes.ingresses.keys().cloned());
         let is_needed = self.objects.is_used();
         if is_needed && self.sources.is_none() {
             self.sources = Some(Sources::new(&self.client, self.client.informer(), false).await);
         }
         let mut results = vec![class::yield_default(&self.client, &self.objects.ingresses).await, self.grant().await];
-        let plan = match &mut self.sources {
-            Some(sources) => sources.plan(&self.objects),
-            None => self.objects.gateways.is_settled().then(Plan::default),
+        let change = match &mut self.sources {
+            Some(sources) => sources.plan(&self.objects, changes),
+            None => self.objects.gateways.is_settled().then(Change::to_nothing),
         };
         // What is not loaded yet wakes the controller when it is.
-        let Some(mut plan) = plan else { return results.into_iter().collect() };
-        self.expiry.update(&plan);
+        let Some(change) = change else { return results.into_iter().collect() };
+        let is_all_due = std::mem::take(&mut self.is_all_due) || change.is_complete;
+        let differences = self.follow(change);
+        if is_all_due || differences.certificates {
+            self.expiry.update(&self.plan);
+        }
         let nodes = self.nodes.cache.list("");
-        results.push(self.write_record(&plan).await);
-        if let Some(copies) = &self.copies {
+        if is_all_due || differences.owners {
+            self.record = self.plan.record();
+        }
+        results.push(self.write_record().await);
+        if let Some(copies) = &self.copies
+            && (is_all_due || self.sources.as_ref().is_some_and(|sources| sources.has_used_changed))
+        {
             results.push(
                 copies.write(&self.client, self.sources.as_ref().map_or_else(Used::default, Sources::used)).await,
             );
         }
-        self.issuer.update(&plan, &nodes);
+        if is_all_due || differences.orders {
+            self.issuer.update(&self.plan, &nodes);
+        }
         let gateways = &self.objects.gateways;
         let cluster = gateway::Cluster {
             caches: gateways.caches(),
             objects: &gateways.objects,
             nodes: &nodes,
-            published: &plan.published,
+            published: &self.plan.published,
         };
-        results.push(self.gateways.sync(cluster, std::mem::take(&mut plan.gateway)).await);
-        results.push(self.write_status(&plan).await);
+        results.push(self.gateways.sync(cluster, std::mem::take(&mut self.plan.gateway)).await);
+        self.statuses_due.extend(differences.served.iter().cloned());
+        if is_all_due {
+            self.statuses_due.extend(self.objects.ingresses.ours.keys().chain(self.with_status.keys()).cloned());
+        }
+        results.push(self.write_statuses().await);
         if self.service.is_none() && nodes.iter().any(|node| status::is_serving(node)) {
             self.service = Some(service::Writer::new(&self.client).await);
         }
         if let Some(service) = &mut self.service {
             results.push(service.sync(&self.client, &nodes).await);
         }
-        self.add_problems(&mut plan);
-        let warning = |it: Problem| Warning { about: reference(&it.subject), reason: it.reason, message: it.message };
-        self.warnings.set(plan.problems.into_iter().map(warning).collect());
+        if is_all_due || differences.problems || !differences.served.is_empty() {
+            let problems = self.plan.problems.iter().cloned().chain(self.problems_of_nodes());
+            let warning =
+                |it: Problem| Warning { about: reference(&it.subject), reason: it.reason, message: it.message };
+            self.warnings.set(problems.map(warning).collect());
+        }
         results.into_iter().collect::<Result<(), _>>()?;
         if !is_needed {
             self.sources = None;
@@ -187,9 +234,16 @@ impl Controller {
         Ok(())
     }
 
-    async fn write_record(&self, plan: &Plan) -> Result<(), Error> {
+    fn follow(&mut self, mut change: Change) -> Differences {
+        change.written.config.sites.values_mut().for_each(|site| site.routes = Vec::new());
+        let differences = if change.is_complete { Differences::default() } else { change.differences(&self.plan) };
+        self.plan.apply(change);
+        differences
+    }
+
+    async fn write_record(&self) -> Result<(), Error> {
         let Some(record) = self.sources.as_ref().map(Sources::record) else { return Ok(()) };
-        let Some(data) = new_record(record.as_deref(), &plan.record, self.has_cloud) else { return Ok(()) };
+        let Some(data) = new_record(record.as_deref(), &self.record, self.has_cloud) else { return Ok(()) };
         apply::<ConfigMap>(&self.client, "kube-system", RECORD, json!({"data": data})).await
     }
 
@@ -197,6 +251,7 @@ impl Controller {
         let chosen = workers::chosen(&self.nodes.cache);
         if self.workers.as_ref() != Some(&chosen) {
             (self.workers, self.copies) = (None, None);
+            self.is_all_due = true;
             workers::grant(&self.client, &chosen).await?;
             if !chosen.is_empty() {
                 self.copies = Some(workers::Copies::new(&self.client, chosen.clone()).await);
@@ -206,13 +261,14 @@ impl Controller {
         Ok(())
     }
 
-    /// Adds the problems of nodes to the Ingresses. A Gateway has them in its status.
-    fn add_problems(&self, plan: &mut Plan) {
+    /// The problems of nodes, as those of the Ingresses. A Gateway has them in its status.
+    fn problems_of_nodes(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
         let mut add = |reason, message: String| {
-            let served = plan.served.iter().filter_map(|key| self.objects.ingresses.all.cache.by_key(key));
+            let served = self.plan.served.iter().filter_map(|key| self.objects.ingresses.all.by_key(key));
             let problem =
                 |ingress: Arc<Ingress>| Problem { subject: (&*ingress).into(), reason, message: message.clone() };
-            plan.problems.extend(served.map(problem));
+            problems.extend(served.map(problem));
         };
         let mut nodes = self.nodes.cache.list("");
         nodes.retain(|node| is_chosen(node));
@@ -224,36 +280,42 @@ impl Controller {
                 add("PortUnavailable", format!("the node {} cannot serve it: {cause}", node.name()));
             }
         }
+        problems
     }
 
-    async fn write_status(&mut self, plan: &Plan) -> Result<(), Error> {
+    async fn write_statuses(&mut self) -> Result<(), Error> {
+        let plan = &self.plan;
         let nodes = self.nodes.cache.list("");
         let addresses = status::addresses(&nodes).iter().map(ToString::to_string).collect();
         let addresses = status::or_published(addresses, &plan.published);
-        let ours = self.objects.ingresses.ours().iter().map(|ingress| ingress.metadata.uid.clone()).collect();
-        let before = std::mem::replace(&mut self.with_status, ours);
         let mut results = Vec::new();
         let mut versions = Vec::new();
-        for ingress in self.objects.ingresses.all.cache.list("") {
+        for key in std::mem::take(&mut self.statuses_due) {
+            let before = self.with_status.remove(&key);
+            let Some(ingress) = self.objects.ingresses.all.by_key(&key) else { continue };
             let uid = &ingress.metadata.uid;
-            let is_ours = self.with_status.contains(uid);
+            let is_ours = self.objects.ingresses.is_ours(&ingress);
             // An Ingress that has moved to another class loses our addresses, unless its new controller was quicker.
-            let has_left = before.contains(uid) && status::names_only(&ingress, &nodes, &plan.published);
-            if is_ours || has_left {
-                // The plan is older, and may still serve an Ingress that has left.
-                let is_served = is_ours && plan.served.contains(&Key::from_object(&*ingress));
-                let written = status::write(&self.client, &ingress, if is_served { &addresses } else { &[] }).await;
-                if let Ok(Some(version)) = &written {
-                    versions.push(version.clone());
-                } else {
-                    self.with_status.insert(uid.clone());
-                }
-                results.push(written.map(drop));
+            let has_left = before.as_ref() == Some(uid) && status::names_only(&ingress, &nodes, &plan.published);
+            if !is_ours && !has_left {
+                continue;
             }
+            // The plan is older, and may still serve an Ingress that has left.
+            let is_served = is_ours && plan.served.contains(&key);
+            let written = status::write(&self.client, &ingress, if is_served { &addresses } else { &[] }).await;
+            let version = written.as_ref().ok().cloned().flatten();
+            if is_ours || version.is_none() {
+                self.with_status.insert(key.clone(), uid.clone());
+            }
+            match version {
+                Some(version) => versions.push(version),
+                None => _ = self.statuses_due.insert(key),
+            }
+            results.push(written.map(drop));
         }
         // An Ingress that leaves is forgotten once the cache shows it without addresses, so the cache must show ours.
         for version in versions {
-            self.objects.ingresses.all.cache.reached(&version).await;
+            self.objects.ingresses.all.reached(&version).await;
         }
         results.into_iter().collect()
     }
@@ -295,19 +357,5 @@ async fn delete<K: BuiltIn>(client: &Client, namespace: &str, name: &str) -> Res
     match client.api::<K>().delete(namespace, name, &DeleteOptions::default()).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::fixture::decode;
-
-    #[test]
-    fn the_record_names_a_cloud_only_while_the_server_is_set_up_for_one() {
-        let data = json!({RECORD_KEY: "", CLOUD_KEY: "true"});
-        let stored: Arc<ConfigMap> = decode(&json!({"data": data}));
-        assert_eq!([false, true].map(|it| new_record(None, "", it)), [None, Some(data)]);
-        assert_eq!([false, true].map(|it| new_record(Some(&*stored), "", it)), [Some(json!({RECORD_KEY: ""})), None]);
     }
 }

@@ -1,7 +1,7 @@
 //! The endpoints of a plan's backends. A change of a Service or its EndpointSlices costs only that Service's backends.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, hash_map::Entry},
     sync::Arc,
 };
 
@@ -34,7 +34,9 @@ pub struct Backends {
     /// The Services whose backends also depend on [`LocalPolicies`].
     pub aliased: BTreeSet<Key>,
     /// By Service. Those without one are under the empty key.
-    wanted: BTreeMap<Key, Vec<(String, Wanted)>>,
+    wanted: BTreeMap<Key, BTreeMap<String, Wanted>>,
+    /// The key in `wanted` of each backend.
+    keys: HashMap<String, Key>,
     /// The entries that count for each Service, and for each namespace.
     costs: HashMap<Key, usize>,
     totals: HashMap<String, usize>,
@@ -51,17 +53,41 @@ impl Backends {
         self.wanted.keys()
     }
 
-    /// Takes the backends of a new plan.
-    pub fn replace(&mut self, backends: BTreeMap<String, Wanted>, read: Read<'_>) -> Changes<String, Backend> {
-        let gone = self.resolved.extract_if(.., |name, _| !backends.contains_key(name));
-        let mut changes: Changes<_, _> = gone.map(|(name, _)| (name, None)).collect();
-        let earlier = std::mem::take(&mut self.wanted);
-        self.aliased = backends.values().filter(|it| it.is_aliased).filter_map(Wanted::service_key).cloned().collect();
-        for (name, wanted) in backends {
-            self.wanted.entry(wanted.service_key().cloned().unwrap_or_default()).or_default().push((name, wanted));
+    /// Takes a change of the plan.
+    pub fn follow(
+        &mut self,
+        removed: Vec<String>,
+        written: BTreeMap<String, Wanted>,
+        read: Read<'_>,
+    ) -> Changes<String, Backend> {
+        let mut changes = Changes::new();
+        let mut differing = BTreeSet::new();
+        for name in removed {
+            let key = self.keys.remove(&name).expect("a plan removes only what it has written");
+            self.wanted.entry(key.clone()).or_default().remove(&name);
+            changes.extend(self.resolved.remove(&name).map(|_| (name, None)));
+            differing.insert(key);
         }
-        let differing = earlier.keys().chain(self.wanted.keys()).filter(|key| earlier.get(key) != self.wanted.get(key));
-        changes.extend(self.refresh(differing.cloned().collect(), read));
+        // A backend's name says all that is wanted of it.
+        for (name, wanted) in written {
+            if let Entry::Vacant(entry) = self.keys.entry(name.clone()) {
+                let key = entry.insert(wanted.service_key().cloned().unwrap_or_default());
+                self.wanted.entry(key.clone()).or_default().insert(name, wanted);
+                differing.insert(key.clone());
+            }
+        }
+        for key in &differing {
+            let wanted = &self.wanted[key];
+            if wanted.values().any(|it| it.is_aliased) {
+                self.aliased.insert(key.clone());
+            } else {
+                self.aliased.remove(key);
+            }
+            if wanted.is_empty() {
+                self.wanted.remove(key);
+            }
+        }
+        changes.extend(self.refresh(differing, read));
         changes
     }
 
@@ -82,7 +108,8 @@ impl Backends {
 
     /// Returns whether the Service costs less than before.
     fn resolve(&mut self, key: &Key, read: Read<'_>, changes: &mut Changes<String, Backend>) -> bool {
-        let wanted = self.wanted.get(key).map_or(&[][..], Vec::as_slice);
+        let none = BTreeMap::new();
+        let wanted = self.wanted.get(key).unwrap_or(&none);
         let (service, slices) = (read.service)(key);
         let cost = wanted.len() * slices.iter().map(|it| 1 + it.endpoints.len() + it.ports.len()).sum::<usize>();
         let before = self.costs.remove(key).unwrap_or(0);
@@ -155,12 +182,14 @@ mod tests {
         };
         let read = Read { service: &read, policies: &|| None };
         let mut backends = Backends::default();
-        assert_eq!(names(backends.replace(wanted(&[("n", "a"), ("n", "b")]), read)), ["+n/a:80", "+n/b:80"]);
+        assert_eq!(names(backends.follow(Vec::new(), wanted(&[("n", "a"), ("n", "b")]), read)), ["+n/a:80", "+n/b:80"]);
         assert_eq!(names(backends.refresh([Key::new("n", "a")].into(), read)), [""; 0]);
         address.set("10.0.0.2");
         reads.take();
         assert_eq!(names(backends.refresh([Key::new("n", "b")].into(), read)), ["+n/b:80"]);
-        assert_eq!(names(backends.replace(wanted(&[("n", "b"), ("n", "c")]), read)), ["-n/a:80", "+n/c:80"]);
+        let changes = backends.follow(vec!["n/a:80".into()], wanted(&[("n", "b"), ("n", "c")]), read);
+        assert_eq!(names(changes), ["-n/a:80", "+n/c:80"]);
+        assert!(!backends.uses(&Key::new("n", "a")));
         assert_eq!(reads.take(), ["b", "a", "c"]);
     }
 
@@ -181,7 +210,7 @@ mod tests {
         });
         let counts = |backends: &Backends| names.each_ref().map(|name| backends.resolved[name].endpoints.len());
         let mut backends = Backends::default();
-        backends.replace(plan.backends, read);
+        backends.follow(Vec::new(), plan.backends, read);
         assert_eq!(counts(&backends), [1, 0]);
         policies.take();
         backends.refresh(backends.aliased.clone(), read);
@@ -195,7 +224,7 @@ mod tests {
         let read = Read { service: &read, policies: &|| None };
         let mut backends = Backends::default();
         let all = [("big", "b"), ("big", "c"), ("small", "a")];
-        assert_eq!(names(backends.replace(wanted(&all), read)), ["+big/b:80", "+small/a:80"]);
-        assert_eq!(names(backends.replace(wanted(&all[1..]), read)), ["-big/b:80", "+big/c:80"]);
+        assert_eq!(names(backends.follow(Vec::new(), wanted(&all), read)), ["+big/b:80", "+small/a:80"]);
+        assert_eq!(names(backends.follow(vec!["big/b:80".into()], wanted(&[]), read)), ["-big/b:80", "+big/c:80"]);
     }
 }

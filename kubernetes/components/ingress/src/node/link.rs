@@ -22,6 +22,7 @@ use crate::{
     PORTS,
     config::{Config, Frontend, Update},
     objects::SERVING,
+    plan::parts::Change,
     process::{self, Feed},
 };
 
@@ -75,12 +76,10 @@ impl Link {
         }
     }
 
-    /// Takes a new plan's configuration. The result must be passed to [`Self::apply`].
-    pub fn replace(&mut self, mut config: Config) -> Update {
-        self.frontends = std::mem::replace(&mut config.frontends, self.config.frontends.clone());
-        let update = Update::between(&self.config, &config);
-        self.config = config;
-        update
+    /// Takes the configuration out of a change of the plan. The result must be passed to [`Self::apply`].
+    pub fn follow(&mut self, change: &mut Change) -> Update {
+        self.frontends = std::mem::replace(&mut change.written.config.frontends, self.config.frontends.clone());
+        change.update(&mut self.config)
     }
 
     /// Brings the process up to date. `claim` names a pod or Service that has port 80 or 443.
@@ -224,7 +223,9 @@ mod tests {
     async fn a_process_that_an_update_finds_dead_is_replaced_before_the_node_reports() {
         let mut link = Link { open: |_| Box::pin(short_lived()), ..Link::new(None) };
         let frontends = [(30001, Frontend { transport: Transport::Tcp, public_port: 1, gateway: 0 })].into();
-        for update in [link.replace(Config { frontends, ..Config::default() }), Update::default()] {
+        let mut change = Change::default();
+        change.written.config.frontends = frontends;
+        for update in [link.follow(&mut change), Update::default()] {
             let state = link.apply(update, &Backends::default(), None).await;
             assert_eq!((state.summary, state.ports), (None, [30001].into()));
         }

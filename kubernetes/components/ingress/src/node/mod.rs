@@ -245,17 +245,19 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, o
         let read = || Read { service: &read_service, policies: &read_policies };
         let mut update = Update::default();
         if std::mem::take(&mut needs_plan) {
+            let changes = objects.take_changes();
             if !objects.is_used() {
                 return;
             }
             // Without a plan the last one stays, also one that the process has from before this start.
-            if let Some(mut plan) = sources.plan(objects) {
-                let reach = &mut plan.config.settings.reach;
-                (reach.cluster, reach.nodes) = (options.ranges.clone(), addresses(&nodes.cache.list("")));
+            if let Some(mut change) = sources.plan(objects, changes) {
+                let settings = &mut change.written.config.settings;
+                settings.reach.cluster.clone_from(&options.ranges);
+                settings.reach.nodes = addresses(&nodes.cache.list(""));
                 let node = nodes.cache.get("", &own.name);
-                plan.config.settings.node_port_addresses = node.iter().flat_map(|it| node_port_addresses(it)).collect();
-                update = link.replace(plan.config);
-                update.backends = backends.replace(plan.backends, read());
+                settings.node_port_addresses = node.iter().flat_map(|it| node_port_addresses(it)).collect();
+                update = link.follow(&mut change);
+                update.backends = backends.follow(change.removed_backends(), change.written.backends, read());
                 has_plan = true;
             }
         }

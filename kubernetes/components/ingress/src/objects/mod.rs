@@ -1,26 +1,27 @@
 //! The objects that the controller and the nodes both read, and the names of those through which they communicate.
 
 mod gateways;
+mod ingresses;
 mod references;
 mod sources;
 #[cfg(test)]
 mod tests;
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use api_client::{Cached, Client, Delta, Informer, Key, Selection, Subscription};
 use api_types::{
     ApiObject as _, BuiltIn,
     core::{Node, NodeAddressType},
-    networking::{Ingress, IngressClass},
 };
 use tokio::task::AbortHandle;
 
 pub use self::{
     gateways::Gateways,
+    ingresses::Ingresses,
     sources::{Sources, Used},
 };
-use crate::plan::{self, acme, ingress::class, settings};
+use crate::plan::{self, acme, settings};
 
 /// Chooses the nodes that run a proxy. A node cannot give it to itself.
 pub const NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
@@ -134,46 +135,41 @@ impl<K: Cached + ?Sized> Watched<K> {
     }
 }
 
-pub struct Ingresses {
-    pub all: Watched<Ingress>,
-    pub classes: Watched<IngressClass>,
-}
-
-impl Ingresses {
-    pub fn ours(&self) -> Vec<Arc<Ingress>> {
-        class::select(self.all.cache.list(""), &self.classes.cache.list(""))
-    }
-}
-
 /// The objects that ask for a proxy. They are always watched.
 pub struct Objects {
     pub ingresses: Ingresses,
     pub gateways: Gateways,
+    have_gateways_changed: bool,
+}
+
+pub struct Changes {
+    /// Those that are or were ours, each with whether the change may give another plan.
+    pub ingresses: BTreeMap<Key, bool>,
+    pub gateways: bool,
 }
 
 impl Objects {
     /// Returns when all are loaded. `reader` reads the Gateway API's objects.
     pub async fn new(client: &Client, reader: &Client) -> Self {
-        let (all, classes, gateways) =
-            tokio::join!(Watched::new(client.informer()), Watched::new(client.informer()), Gateways::new(reader));
-        Self { ingresses: Ingresses { all, classes }, gateways }
+        let (ingresses, gateways) = tokio::join!(Ingresses::new(client), Gateways::new(reader));
+        Self { ingresses, gateways, have_gateways_changed: false }
     }
 
     /// Whether an Ingress or a Gateway of ours exists.
     pub fn is_used(&self) -> bool {
-        self.gateways.objects.is_used() || !self.ingresses.ours().is_empty()
+        !self.ingresses.ours.is_empty() || self.gateways.objects.is_used()
     }
 
     /// Waits for a change that may give another plan, or, if `includes_status`, for any of an Ingress.
     pub async fn changed(&mut self, includes_status: bool) {
-        let is_same = |a: &Ingress, b: &Ingress| {
-            !includes_status
-                && (a.uid(), &a.metadata.annotations, &a.spec) == (b.uid(), &b.metadata.annotations, &b.spec)
-        };
         tokio::select! {
-            () = self.ingresses.all.changed_unless(is_same) => {}
-            () = self.ingresses.classes.changed() => {}
-            () = self.gateways.changed() => {}
+            () = self.ingresses.changed(includes_status) => {}
+            () = self.gateways.changed() => self.have_gateways_changed = true,
         }
+    }
+
+    /// Returns the changes since the last call. They must be passed to [`Sources::plan`], if there are sources.
+    pub fn take_changes(&mut self) -> Changes {
+        Changes { ingresses: self.ingresses.take_changes(), gateways: std::mem::take(&mut self.have_gateways_changed) }
     }
 }

@@ -2,20 +2,42 @@
 //! would hold every Helm release and every credential of the cluster.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
-use api_client::{Cached, Client, Informer, Key, Selection};
+use api_client::{Cached, Informer, Key};
 use api_types::BuiltIn;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use super::Task;
+use crate::plan::parts::Read;
 
 /// Of each kind. Each costs the API server a watch for every node.
 pub const MAX_PER_NAMESPACE: usize = 500;
 
-/// An informer that is not waited for. It notifies when it is loaded, and at each change.
+/// What the [`Notifying`] informers have reported.
+#[derive(Default)]
+pub struct Reports {
+    reads: Mutex<HashSet<Read>>,
+    filled: Notify,
+}
+
+impl Reports {
+    fn add(&self, read: Read) {
+        self.reads.lock().insert(read);
+        self.filled.notify_one();
+    }
+
+    /// It may be cancelled, and may return nothing.
+    pub async fn take(&self) -> HashSet<Read> {
+        self.filled.notified().await;
+        std::mem::take(&mut *self.reads.lock())
+    }
+}
+
+/// An informer that is not waited for. It reports its [`Read`] when it is loaded, and at each change.
 pub struct Notifying<K: ?Sized> {
     pub cache: Informer<K>,
     pub started: Instant,
@@ -23,13 +45,13 @@ pub struct Notifying<K: ?Sized> {
 }
 
 impl<K: Cached + ?Sized> Notifying<K> {
-    pub fn new(cache: Informer<K>, notify: &Arc<Notify>) -> Self {
+    pub fn new(cache: Informer<K>, read: Read, reports: &Arc<Reports>) -> Self {
         let own = cache.clone();
-        let notify = notify.clone();
+        let reports = reports.clone();
         let _task = Task::spawn(async move {
             let mut watched = super::Watched::new(own).await;
             loop {
-                notify.notify_one();
+                reports.add(read.clone());
                 watched.changed().await;
             }
         });
@@ -56,24 +78,28 @@ impl<K: BuiltIn> References<K> {
         self.earlier.clear();
     }
 
+    /// Ends a watch that no part of the plan needs any more. No namespace may have too many.
+    pub fn release(&mut self, key: &Key) {
+        if self.asked.remove(key).is_some() {
+            let count = self.counts.remove(&key.namespace).expect("the watch was counted") - 1;
+            self.counts.extend((count > 0).then(|| (key.namespace.clone(), count)));
+        }
+    }
+
     /// The namespaces in which the plan has asked for too many.
     pub fn over_limit(&self) -> impl Iterator<Item = &String> {
         self.counts.iter().filter(|(_, count)| **count > MAX_PER_NAMESPACE).map(|(namespace, _)| namespace)
     }
 
-    /// Returns the watch for `key`, whose object is at `place`, unless its namespace has too many.
-    pub fn watch(&mut self, key: &Key, place: &Key, client: &Client, notify: &Arc<Notify>) -> Option<&Notifying<K>> {
+    /// Returns the watch for `key`, unless its namespace has too many. `start` makes it if there is none.
+    pub fn watch(&mut self, key: &Key, start: impl FnOnce() -> Notifying<K>) -> Option<&Notifying<K>> {
         if !self.asked.contains_key(key) {
             let count = self.counts.entry(key.namespace.clone()).or_default();
             *count += 1;
             if *count > MAX_PER_NAMESPACE {
                 return None;
             }
-            let watch = self.earlier.remove(key).unwrap_or_else(|| {
-                let selection =
-                    Selection::all().namespace(&place.namespace).fields(format!("metadata.name={}", place.name));
-                Notifying::new(Informer::start(client.clone(), selection), notify)
-            });
+            let watch = self.earlier.remove(key).unwrap_or_else(start);
             self.asked.insert(key.clone(), watch);
         }
         self.asked.get(key)

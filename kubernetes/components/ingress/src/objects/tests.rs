@@ -1,6 +1,6 @@
 //! The informers against an API server in memory.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{Body, BoxError, Service, body};
 use futures::FutureExt as _;
@@ -213,8 +213,56 @@ async fn namespaces_are_isolated_by_the_setting_or_else_in_an_upgraded_cluster()
             "/api/v1/namespaces/kube-system/configmaps",
             &[map(RECORD, record.clone()), map(settings::NAME, data)],
         );
-        let objects = Objects::new(&server.client(), &server.client()).await;
-        let plan = server.sources(false).await.plan(&objects).unwrap();
+        let mut objects = Objects::new(&server.client(), &server.client()).await;
+        let changes = objects.take_changes();
+        let plan = server.sources(false).await.plan(&objects, changes).unwrap().written;
         assert_eq!(plan.config.settings.shares_hosts, !is_isolated, "{record} {value:?}");
     }
+}
+
+/// Returns the next change, once all that it needs is loaded.
+async fn next_change(objects: &mut Objects, sources: &mut Sources) -> plan::parts::Change {
+    loop {
+        let changes = objects.take_changes();
+        match sources.plan(objects, changes) {
+            Some(change) => return change,
+            // The limit only ends a test that would hang.
+            None => tokio::time::timeout(Duration::from_secs(60), sources.changed()).await.unwrap(),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_change_of_some_ingresses_keeps_what_the_others_use_and_drops_what_none_does() {
+    let ingress = |number: usize| {
+        let annotations = json!({"nginx.ingress.kubernetes.io/auth-tls-secret": format!("ca-{}", number / 10)});
+        let metadata = json!({"namespace": "a", "name": format!("{number:02}"), "annotations": annotations});
+        json!({"metadata": metadata, "spec": {"ingressClassName": "ours", "rules": [{"host": format!("h{number}.test")}]}})
+    };
+    let secret = |name| json!({"metadata": {"namespace": "a", "name": name}});
+    let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": plan::ingress::class::CONTROLLER}});
+    let server = Server::default();
+    server.list("/apis/networking.k8s.io/v1/ingressclasses", &[class]);
+    server.list("/apis/networking.k8s.io/v1/ingresses", &Vec::from_iter((0..22).map(ingress)));
+    server.list("/api/v1/namespaces/a/secrets", &["ca-0", "ca-1", "ca-2", "ca-3", "ca-4"].map(secret));
+    let mut objects = Objects::new(&server.client(), &server.client()).await;
+    let mut sources = server.sources(false).await;
+    assert!(next_change(&mut objects, &mut sources).await.is_complete);
+    assert_eq!(sources.used().secrets.len(), 3);
+
+    for (deleted, secrets) in [("20", 3), ("21", 2)] {
+        objects.ingresses.set(Key::new("a", deleted), None);
+        assert!(!next_change(&mut objects, &mut sources).await.is_complete);
+        assert_eq!(sources.used().secrets.len(), secrets);
+        assert_eq!(sources.has_used_changed, secrets == 2);
+    }
+
+    // The first draft is discarded, because its Secret is not loaded. It must not leave its watch behind.
+    objects.ingresses.set(Key::new("a", "30"), Some(plan::fixture::decode(&ingress(30))));
+    let changes = objects.take_changes();
+    assert!(sources.plan(&objects, changes).is_none());
+    objects.ingresses.set(Key::new("a", "30"), None);
+    objects.ingresses.set(Key::new("a", "40"), Some(plan::fixture::decode(&ingress(40))));
+    assert!(!next_change(&mut objects, &mut sources).await.is_complete);
+    assert_eq!(Vec::from_iter(sources.used().secrets.iter().map(|it| it.name())), ["ca-0", "ca-1", "ca-4"]);
 }

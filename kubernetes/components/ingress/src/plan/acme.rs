@@ -58,7 +58,8 @@ pub struct Outcome {
     pub borrowing: HashSet<SiteKey>,
     /// Absent while nothing may be ordered.
     pub authority: Option<Authority>,
-    pub wanted: Vec<Wanted>,
+    /// By name.
+    pub wanted: BTreeMap<String, Wanted>,
 }
 
 /// An HTTPS listener for which [`is_offered`] holds. It is programmed even without a certificate of its own.
@@ -222,7 +223,7 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
         all.entry(key.name).or_insert_with(|| Wanted::new(&namespace, host, reference(&subject), port));
     }
     plan.acme.authority.clone_from(&input.settings.acme);
-    plan.acme.wanted = all.into_values().collect();
+    plan.acme.wanted = all;
 }
 
 fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {

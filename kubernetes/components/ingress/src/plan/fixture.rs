@@ -1,6 +1,6 @@
 //! A cluster's objects in memory, for the planners' tests.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
 
 use api_client::Key;
 use api_types::{
@@ -59,7 +59,13 @@ impl Lookup for Cluster {
     }
 
     fn key_pair(&self, key: &Key) -> Option<Arc<Checked>> {
-        Some(Arc::new(Checked::new(self.secrets.get(key)?)))
+        thread_local! {
+            /// Checking a key takes longer than a plan. An entry keeps its Secret, so that the address stays its own.
+            static CHECKED: RefCell<BTreeMap<*const Secret, (Arc<Secret>, Arc<Checked>)>> = RefCell::default();
+        }
+        let secret = self.secrets.get(key)?;
+        let check = || (secret.clone(), Arc::new(Checked::new(secret)));
+        Some(CHECKED.with_borrow_mut(|known| known.entry(Arc::as_ptr(secret)).or_insert_with(check).1.clone()))
     }
 
     fn secret(&self, key: &Key) -> Option<Arc<Secret>> {

@@ -14,7 +14,7 @@ use api_types::{
 
 use super::{
     Plan,
-    ingress::{aliases, patterns, restricted_starts},
+    ingress::{BUDGET, aliases, patterns, restricted_starts},
     owners::SHARED_WITH,
 };
 use crate::{
@@ -37,46 +37,90 @@ const MAX_SHARED_WITH_LENGTH: usize = 8192;
 const MAX_STARTS: usize = 32;
 const MAX_START_LENGTH: usize = 32;
 
+/// What a namespace's Ingresses count against its limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Usage {
+    /// In the order of [`LIMITS`].
+    counts: [usize; 3],
+    pattern_bytes: usize,
+    /// Against [`BUDGET`].
+    pub filter_bytes: usize,
+    /// The Ingresses that are over a limit. They count for nothing else.
+    refused: usize,
+}
+
+impl Usage {
+    pub fn plus(self, other: Self) -> Self {
+        self.combine(other, usize::saturating_add)
+    }
+
+    pub fn minus(self, other: Self) -> Self {
+        self.combine(other, usize::saturating_sub)
+    }
+
+    fn combine(self, other: Self, operation: fn(usize, usize) -> usize) -> Self {
+        Self {
+            counts: std::array::from_fn(|index| operation(self.counts[index], other.counts[index])),
+            pattern_bytes: operation(self.pattern_bytes, other.pattern_bytes),
+            filter_bytes: operation(self.filter_bytes, other.filter_bytes),
+            refused: operation(self.refused, other.refused),
+        }
+    }
+
+    /// Whether no limit has had an effect on a plan with this usage.
+    pub fn fits(&self) -> bool {
+        self.refused == 0 && self.filter_bytes <= BUDGET && self.excess().is_none()
+    }
+
+    /// Says which of the limits that refuse Ingresses it is over.
+    fn excess(&self) -> Option<String> {
+        let counts = self.counts;
+        if let Some((_, (limit, what))) = counts.iter().zip(LIMITS).find(|(count, (limit, _))| *count > limit) {
+            Some(format!("a namespace may have {limit} {what}"))
+        } else if counts[0] * counts[2] > MAX_COPIES {
+            Some(format!("a namespace's hosts times its paths without a host or with a wildcard may be {MAX_COPIES}"))
+        } else if self.pattern_bytes > MAX_PATTERN_BYTES {
+            Some(format!("a namespace's patterns may take {} MiB, which is about 1,900", MAX_PATTERN_BYTES >> 20))
+        } else {
+            None
+        }
+    }
+}
+
 /// Returns the Ingresses that fit and those that do not, in their order.
 pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> (Vec<Arc<Ingress>>, Vec<Arc<Ingress>>) {
-    let mut used: HashMap<&str, [usize; 3]> = HashMap::new();
-    let mut compiled: HashMap<&str, (HashSet<Cow<'_, str>>, usize)> = HashMap::new();
+    let mut compiled: HashMap<&str, HashSet<Cow<'_, str>>> = HashMap::new();
     let mut admitted = Vec::new();
     let mut refused = Vec::new();
     for ingress in ingresses {
-        let used = used.entry(ingress.namespace()).or_default();
-        let own = usage(ingress);
-        let total: [usize; 3] = std::array::from_fn(|index| used[index] + own[index]);
+        let used = plan.usage.entry(ingress.namespace().to_owned()).or_default();
         let mut paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths);
-        let (known, known_bytes) = compiled.entry(ingress.namespace()).or_default();
+        let known = compiled.entry(ingress.namespace()).or_default();
         let new: HashSet<_> = patterns(ingress).filter(|text| !known.contains(text)).collect();
-        let bytes = *known_bytes + new.iter().map(|text| pattern::max_size(text)).sum::<usize>();
-        let cause =
-            if let Some((_, (limit, what))) = total.iter().zip(LIMITS).find(|(total, (limit, _))| *total > limit) {
-                format!("a namespace may have {limit} {what}")
-            } else if total[0] * total[2] > MAX_COPIES {
-                format!("a namespace's hosts times its paths without a host or with a wildcard may be {MAX_COPIES}")
-            } else if paths.any(|path| path.path.len() > MAX_PATH_LENGTH) {
-                format!("a path may have {MAX_PATH_LENGTH} bytes")
-            } else if bytes > MAX_PATTERN_BYTES {
-                format!("a namespace's patterns may take {} MiB, which is about 1,900", MAX_PATTERN_BYTES >> 20)
-            } else if ingress.metadata.annotations.len() > MAX_ANNOTATIONS {
-                format!("it may have {MAX_ANNOTATIONS} annotations")
-            } else if ingress.annotation(SHARED_WITH).is_some_and(|guests| guests.len() > MAX_SHARED_WITH_LENGTH) {
-                format!("{SHARED_WITH} may have {MAX_SHARED_WITH_LENGTH} bytes")
-            } else {
-                (*used, *known_bytes) = (total, bytes);
-                known.extend(new);
-                admitted.push(ingress.clone());
-                continue;
-            };
+        let pattern_bytes = new.iter().map(|text| pattern::max_size(text)).sum();
+        let total = used.plus(Usage { counts: counts(ingress), pattern_bytes, ..Usage::default() });
+        let cause = if let Some(cause) = total.excess() {
+            cause
+        } else if paths.any(|path| path.path.len() > MAX_PATH_LENGTH) {
+            format!("a path may have {MAX_PATH_LENGTH} bytes")
+        } else if ingress.metadata.annotations.len() > MAX_ANNOTATIONS {
+            format!("it may have {MAX_ANNOTATIONS} annotations")
+        } else if ingress.annotation(SHARED_WITH).is_some_and(|guests| guests.len() > MAX_SHARED_WITH_LENGTH) {
+            format!("{SHARED_WITH} may have {MAX_SHARED_WITH_LENGTH} bytes")
+        } else {
+            *used = total;
+            known.extend(new);
+            admitted.push(ingress.clone());
+            continue;
+        };
+        used.refused += 1;
         plan.warn(&**ingress, "LimitExceeded", format!("it is not served: {cause}"));
         refused.push(ingress.clone());
     }
     (admitted, refused)
 }
 
-fn usage(ingress: &Ingress) -> [usize; 3] {
+fn counts(ingress: &Ingress) -> [usize; 3] {
     let rules = &ingress.spec.rules;
     let in_tls =
         ingress.spec.tls.iter().map(|tls| if tls.hosts.is_empty() { rules.len().max(1) } else { tls.hosts.len() });
@@ -210,7 +254,7 @@ mod tests {
             ingress("thief", "thief", "old.test", &["/"], json!({})),
         ];
         let plan = Cluster { ingresses, record: "old.test owner\n".into(), ..Cluster::default() }.plan();
-        assert_eq!(plan.record, "old.test owner\n");
+        assert_eq!(plan.record(), "old.test owner\n");
         assert_eq!(plan.config.sites[&SiteKey { port: 80, host: "old.test".into() }].routes, []);
     }
 

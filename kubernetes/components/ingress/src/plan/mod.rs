@@ -2,7 +2,8 @@
 //! nothing else.
 //!
 //! The controller and every node run the same function. Endpoints are not part of it: a plan only names its
-//! [`backends`], so that a change of pods costs no new plan.
+//! [`backends`], so that a change of pods costs no new plan. [`parts`] calls the function for only those
+//! Ingresses that a change concerns.
 //!
 //! | module | what [`plan`] uses of it |
 //! |---|---|
@@ -17,13 +18,14 @@ mod external;
 pub mod fixture;
 pub mod gateway;
 pub mod ingress;
-mod limits;
+pub mod limits;
 pub mod owners;
+pub mod parts;
 pub mod settings;
 mod source_ranges;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -34,7 +36,7 @@ use api_types::{
     networking::Ingress,
 };
 
-use self::{backends::Wanted, owners::Owners, settings::Settings};
+use self::{backends::Wanted, limits::Usage, owners::Owners, settings::Settings};
 use crate::{
     PORTS,
     certificate::Checked,
@@ -66,7 +68,7 @@ pub struct Input<'a> {
     pub ingresses: &'a [Arc<Ingress>],
     pub gateways: &'a gateway::Objects,
     pub settings: &'a Settings,
-    /// [`Owners::record`] of an earlier plan.
+    /// [`Plan::record`] of an earlier plan.
     pub record: &'a str,
     /// Whether a cloud provider manages the nodes.
     pub has_cloud: bool,
@@ -96,7 +98,8 @@ pub struct Plan {
     pub backends: BTreeMap<String, Wanted>,
     /// The Ingresses that have a route, or a rule that only names a host.
     pub served: BTreeSet<Key>,
-    pub record: String,
+    /// The namespace of each host.
+    pub owners: BTreeMap<String, String>,
     /// See [`Settings::published`].
     pub published: Vec<String>,
     pub problems: Vec<Problem>,
@@ -105,6 +108,8 @@ pub struct Plan {
     pub gateway: gateway::Outcome,
     pub bundles: gateway::Bundles,
     pub acme: acme::Outcome,
+    /// By namespace.
+    pub usage: HashMap<String, Usage>,
 }
 
 /// The object that an event is about.
@@ -133,6 +138,11 @@ pub struct Problem {
 }
 
 impl Plan {
+    /// The owners in the form in which they are stored.
+    pub fn record(&self) -> String {
+        owners::record(&self.owners)
+    }
+
     pub fn warn(&mut self, subject: impl Into<Subject>, reason: &'static str, message: String) {
         self.problems.push(Problem { subject: subject.into(), reason, message });
     }
@@ -180,7 +190,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     gateway::keep_hosts(input, &attached, &mut claims);
     let owners = Owners::new(claims, input.record, input.settings.proxy.shares_hosts);
-    plan.record = owners.record();
+    plan.owners = owners.namespaces();
 
     let input = &Input { ingresses: &admitted, ..*input };
     ingress::add(input, &refused, &owners, &mut plan);
@@ -192,7 +202,6 @@ pub fn plan(input: &Input<'_>) -> Plan {
     }
     acme::add(input, &owners, &mut plan);
     external::warn(input, &mut plan);
-    crate::pattern::end_plan();
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
         plan.config.settings.source_ranges = source_ranges::of_proxy(input);

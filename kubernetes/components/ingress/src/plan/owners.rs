@@ -78,6 +78,28 @@ pub fn keep_recorded(
     claims.extend(kept);
 }
 
+/// One line for each host, with its namespace. If they do not all fit, the namespaces with the most lose some, so
+/// that one of them cannot keep all new hosts from being recorded.
+pub fn record(owners: &BTreeMap<String, String>) -> String {
+    let size = |host: &str, namespace: &str| host.len() + namespace.len() + 2;
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    for (host, namespace) in owners {
+        *sizes.entry(namespace).or_default() += size(host, namespace);
+    }
+    let mut shares = Vec::from_iter(sizes.values_mut());
+    let mut left = MAX_RECORD;
+    shares.sort();
+    for (count, share) in (1..=shares.len()).rev().zip(shares) {
+        *share = (*share).min(left / count);
+        left -= *share;
+    }
+    let recorded = owners.iter().filter(|&(host, namespace)| {
+        let share = sizes.entry(namespace).or_default();
+        share.checked_sub(size(host, namespace)).map(|rest| *share = rest).is_some()
+    });
+    recorded.flat_map(|(host, namespace)| [host.as_str(), " ", namespace, "\n"]).collect()
+}
+
 /// Whether unrelated parties register names below the domain, as below `com` or `co.uk`.
 fn is_public_suffix(domain: &str) -> bool {
     match domain.split_once('.') {
@@ -147,26 +169,9 @@ impl Owners {
         }
     }
 
-    /// One line for each host, with its namespace. If they do not all fit, the namespaces with the most lose some, so
-    /// that one of them cannot keep all new hosts from being recorded.
-    pub fn record(&self) -> String {
-        let size = |host: &str, owner: &Owner| host.len() + owner.namespace.len() + 2;
-        let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
-        for (host, owner) in &self.hosts {
-            *sizes.entry(&owner.namespace).or_default() += size(host, owner);
-        }
-        let mut shares = Vec::from_iter(sizes.values_mut());
-        let mut left = MAX_RECORD;
-        shares.sort();
-        for (count, share) in (1..=shares.len()).rev().zip(shares) {
-            *share = (*share).min(left / count);
-            left -= *share;
-        }
-        let recorded = self.hosts.iter().filter(|(host, owner)| {
-            let share = sizes.entry(&owner.namespace).or_default();
-            share.checked_sub(size(host, owner)).map(|rest| *share = rest).is_some()
-        });
-        recorded.flat_map(|(host, owner)| [host, " ", &owner.namespace, "\n"]).collect()
+    /// The namespace of each host.
+    pub fn namespaces(&self) -> BTreeMap<String, String> {
+        self.hosts.iter().map(|(host, owner)| (host.clone(), owner.namespace.clone())).collect()
     }
 
     /// The hosts that an Ingress of their owner names. No Gateway serves them.
@@ -238,7 +243,7 @@ mod tests {
         let record = |is_gateway| {
             let wildcard = Claim { is_gateway, ..claim("a", "*.test") };
             let others = ["one.test", "two.deep.test", "*.deep2.test"].map(|host| claim("b", host));
-            Owners::new([&[wildcard], &others[..]].concat(), "", false).record()
+            record(&Owners::new([&[wildcard], &others[..]].concat(), "", false).namespaces())
         };
         assert_eq!(record(true), "*.test a\n");
         assert_eq!(record(false), "*.deep2.test b\n*.test a\ntwo.deep.test b\n");
@@ -260,7 +265,7 @@ mod tests {
     #[test]
     fn a_namespace_that_fills_the_record_leaves_room_for_the_others() {
         let flood = (0..10_000).map(|index| claim("big", &format!("{index}.{}test", "label.".repeat(20))));
-        let record = Owners::new(flood.chain([claim("small", "z.test")]).collect(), "", false).record();
+        let record = record(&Owners::new(flood.chain([claim("small", "z.test")]).collect(), "", false).namespaces());
         assert!((MAX_RECORD - 200..=MAX_RECORD).contains(&record.len()) && record.ends_with("z.test small\n"));
     }
 

@@ -18,7 +18,7 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Less would not hold the buffers of a few connections.
 const MIN_MEMORY_LIMIT: u64 = 64 << 20;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     pub proxy: config::Settings,
     /// The addresses and names that statuses have in place of the nodes'.

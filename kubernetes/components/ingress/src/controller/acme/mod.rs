@@ -99,7 +99,7 @@ impl Issuer {
             return;
         };
         let nodes = nodes.iter().filter_map(|node| address_of(node)).collect();
-        let job = Arc::new(Job { authority, wanted: plan.acme.wanted.clone(), nodes });
+        let job = Arc::new(Job { authority, wanted: plan.acme.wanted.values().cloned().collect(), nodes });
         if let Some((jobs, _)) = &self.running {
             jobs.send_if_modified(|current| std::mem::replace(current, job.clone()) != job);
         } else if !job.wanted.is_empty() {

@@ -291,7 +291,7 @@ async fn the_issuer_orders_what_is_missing_or_old_and_deletes_only_what_is_unuse
     let metadata = json!({"labels": {crate::objects::NODE_LABEL: ""}, "annotations": {NODE_STATE: SERVING}});
     let mut plan = Plan::default();
     plan.acme.authority = Some(pebble.authority.clone());
-    plan.acme.wanted = vec![missing.clone(), old.clone(), fresh];
+    plan.acme.wanted = [missing.clone(), old.clone(), fresh].map(|it| (it.name.clone(), it)).into();
 
     let mut issuer = Issuer::new(&client);
     issuer.update(&plan, &[crate::plan::fixture::decode(&json!({"metadata": metadata, "status": status}))]);

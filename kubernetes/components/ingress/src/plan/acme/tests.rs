@@ -53,7 +53,7 @@ fn challenge(cluster: &mut Cluster, namespace: &str, answer: &str) {
 }
 
 fn wanted(plan: &Plan) -> Vec<String> {
-    plan.acme.wanted.iter().map(|wanted| format!("{} {} {}", wanted.namespace, wanted.host, wanted.port)).collect()
+    plan.acme.wanted.values().map(|wanted| format!("{} {} {}", wanted.namespace, wanted.host, wanted.port)).collect()
 }
 
 fn key(port: u16, host: &str) -> SiteKey {
@@ -97,7 +97,7 @@ fn only_the_owner_of_a_host_causes_or_prevents_an_order() {
     assert_eq!(wanted(&plan), ["owner web.example.com 80"]);
     assert!(presented(&plan, 443).is_empty() && !answers(&plan, 80) && !answers(&plan, 443));
     cluster.settings.acme = None;
-    assert_eq!(cluster.plan().acme.wanted, []);
+    assert_eq!(cluster.plan().acme.wanted.len(), 0);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_usable_certificate_of_its_own_comes_first_and_invalid_settings_keep_the_iss
     let mut cluster = Cluster { ingresses: vec![ingress("a", HOST, json!({}))], ..cluster() };
     let issued = issue(&mut cluster, "a");
     let own = store(&mut cluster, Key::new("a", "own"), "*.example.com");
-    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted), (vec![own], vec![]));
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted.len()), (vec![own], 0));
     store(&mut cluster, Key::new("a", "own"), "other.example.com");
     assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted.len()), (vec![issued.clone()], 1));
     (cluster.settings.acme, cluster.settings.is_acme_paused) = (None, true);
@@ -189,7 +189,7 @@ fn an_issued_certificate_stays_in_use_until_cert_manager_has_one() {
     let managed = ingress("a", HOST, json!({"cert-manager.io/issuer": "x"}));
     let mut cluster = Cluster { ingresses: vec![managed], ..cluster() };
     let issued = issue(&mut cluster, "a");
-    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted), (vec![issued], vec![]));
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted.len()), (vec![issued], 0));
     let own = store(&mut cluster, Key::new("a", "own"), HOST);
     assert_eq!(presented(&cluster.plan(), 443), [own]);
 }

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use api_client::Key;
 
-use super::{Kind, attach::Attached, types};
+use super::{Kind, Objects, attach::Attached, types};
 use crate::{
     PORTS,
     config::{ANY_HOST, SiteKey},
@@ -26,6 +26,15 @@ pub fn keep_hosts(input: &Input<'_>, attached: &Attached<'_>, claims: &mut Vec<C
         let is_kept = |it: &(&str, &str)| is_partial || named.unreadable.contains(it.1) || named.hosts.contains(it);
         keep_recorded(claims, input.record, true, is_kept);
     }
+}
+
+/// Returns at least the hosts that Gateways may serve, claim or keep, or `None` if that may be any recorded one.
+pub fn named_hosts(objects: &Objects) -> Option<impl Iterator<Item = &String>> {
+    let parents = || objects.gateways.values().chain(objects.listener_sets.values());
+    let of_listeners = parents().flat_map(|parent| &parent.spec.listeners).map(|listener| &listener.hostname);
+    let of_routes = objects.routes.values().flat_map(|routes| routes.values()).flat_map(|route| &route.spec.hostnames);
+    let are_known = objects.unloaded.is_empty() && parents().all(|parent| parent.unreadable.is_none());
+    are_known.then(|| of_listeners.chain(of_routes))
 }
 
 /// Lets the empty sites of kept wildcards stand for any number of labels, as the Gateway's did.

@@ -29,7 +29,13 @@ mod tls;
 pub mod types;
 
 pub use self::{
-    attach::Attached, kept::keep_hosts, objects::*, outcome::*, references::Bundles, service::*, shared::claims,
+    attach::Attached,
+    kept::{keep_hosts, named_hosts},
+    objects::*,
+    outcome::*,
+    references::Bundles,
+    service::*,
+    shared::claims,
 };
 use self::{
     backends::{Backends, Via},

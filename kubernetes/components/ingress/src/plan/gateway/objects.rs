@@ -211,6 +211,12 @@ impl Objects {
         (class.spec.controller_name == CONTROLLER).then_some(class)
     }
 
+    /// The number of Gateways, ListenerSets, routes and policies, each of which a plan looks at.
+    pub fn count(&self) -> usize {
+        let routes: usize = self.routes.values().map(BTreeMap::len).sum();
+        self.gateways.len() + self.listener_sets.len() + routes + self.policies.len()
+    }
+
     /// Whether a Gateway of ours exists.
     pub fn is_used(&self) -> bool {
         self.gateways.values().any(|gateway| self.class_of(gateway).is_some())

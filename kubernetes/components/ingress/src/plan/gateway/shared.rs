@@ -1,6 +1,6 @@
 //! Which hosts a Gateway gets on ports 80 and 443 of the nodes, where Ingresses and other Gateways are served too.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use api_types::{ApiObject as _, networking::Ingress};
 
@@ -53,7 +53,8 @@ pub struct Shared<'a> {
     solved: BTreeSet<&'a str>,
     /// The same by each of their ends from a dot on, and by the empty one.
     solved_below: HashMap<&'a str, Vec<&'a str>>,
-    taken: HashMap<SiteKey, &'a Gateway>,
+    /// It is ordered, because a site that is closed for one host may be found for the next.
+    taken: BTreeMap<SiteKey, &'a Gateway>,
 }
 
 impl<'a> Shared<'a> {
@@ -80,7 +81,7 @@ impl<'a> Shared<'a> {
                 solved_below.entry(end).or_default().push(host);
             }
         }
-        Self { owners, solvers, solved, solved_below, taken: HashMap::new() }
+        Self { owners, solvers, solved, solved_below, taken: BTreeMap::new() }
     }
 
     /// The hosts that only solvers name, and for which this wildcard or [`ANY_HOST`] stands.

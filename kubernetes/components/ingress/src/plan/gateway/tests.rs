@@ -338,7 +338,7 @@ fn another_controllers_gateway_is_left_alone() {
     route(&mut cluster, "a/r", "a/g", &[]);
     put(&mut cluster, Kind::GatewayClass, "rudder", json!({"controllerName": "example.org/other"}));
     let plan = cluster.plan();
-    assert!(plan.config.frontends.is_empty() && plan.record.is_empty() && plan.gateway.routes.is_empty());
+    assert!(plan.config.frontends.is_empty() && plan.record().is_empty() && plan.gateway.routes.is_empty());
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn unknown_hosts_stay_with_the_namespace_that_had_them_first() {
     };
     let served = |cluster: &mut Cluster| {
         let plan = cluster.plan();
-        cluster.record.clone_from(&plan.record);
+        cluster.record = plan.record();
         tried(&plan, 80, "x.test")[0].clone()
     };
     let mut cluster = cluster();
@@ -372,7 +372,7 @@ fn a_kind_that_cannot_be_listed_opens_nothing() {
     let mut cluster = cluster();
     gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
     route(&mut cluster, "a/r", "a/g", &["a.test"]);
-    cluster.record = cluster.plan().record;
+    cluster.record = cluster.plan().record();
     cluster.gateways.unloaded.insert(Kind::BackendTlsPolicy);
     assert!(cluster.plan().backends.is_empty());
 
@@ -381,7 +381,7 @@ fn a_kind_that_cannot_be_listed_opens_nothing() {
     ingress(&mut cluster, "b/thief", "a.test", "/");
     ingress(&mut cluster, "b/all", "", "/");
     let plan = cluster.plan();
-    assert_eq!((&plan.record, tried(&plan, 80, "a.test")), (&cluster.record, vec![]));
+    assert_eq!((&plan.record(), tried(&plan, 80, "a.test")), (&cluster.record, vec![]));
     assert_eq!(tried(&plan, 80, "other.test")[0], "b/all");
 }
 
@@ -478,12 +478,12 @@ fn a_mistake_in_a_gateway_gives_its_hosts_to_no_other_namespace() {
         let mut cluster = cluster();
         gateway(&mut cluster, "a/g", &listeners);
         route(&mut cluster, "a/r", "a/g", &["a.test", "x.y.wide"]);
-        cluster.record = cluster.plan().record;
+        cluster.record = cluster.plan().record();
         ingress(&mut cluster, "b/first", "a.test", "/");
         ingress(&mut cluster, "b/second", "x.y.wide", "/");
         put(&mut cluster, Kind::Gateway, "a/g", mistake);
         let plan = cluster.plan();
-        assert_eq!(plan.record, cluster.record);
+        assert_eq!(plan.record(), cluster.record);
         assert_eq!(["a.test", "x.y.wide"].map(|host| tried(&plan, 80, host).len()), [0, 0]);
 
         gateway(&mut cluster, "a/g", &listeners);
@@ -522,13 +522,13 @@ fn assert_keeps_hosts(mistake: impl Fn(&mut Cluster)) {
     let mut cluster = cluster();
     gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "*.wide.test"), listener("HTTP", 80, "")]);
     route(&mut cluster, "a/r", "a/g", &["a.test"]);
-    cluster.record = cluster.plan().record;
+    cluster.record = cluster.plan().record();
     for (name, host) in [("b/first", "a.test"), ("b/deep", "x.y.wide.test"), ("b/all", "")] {
         ingress(&mut cluster, name, host, "/");
     }
     mistake(&mut cluster);
     let plan = cluster.plan();
-    assert_eq!(plan.record, cluster.record);
+    assert_eq!(plan.record(), cluster.record);
     assert!(tried(&plan, 80, "a.test").is_empty() && tried(&plan, 80, "x.y.wide.test").is_empty());
     assert!(crate::PORTS.iter().all(|port| site(&plan, *port, "*.wide.test").is_deep_wildcard));
 }

@@ -27,15 +27,11 @@ pub fn name_in(ingress: &Ingress) -> Option<&str> {
     ingress.annotation("kubernetes.io/ingress.class").or(ingress.spec.ingress_class_name.as_deref())
 }
 
-/// Returns the Ingresses of our classes, the oldest first. One without a class counts only if all default classes are ours.
-pub fn select(mut ingresses: Vec<Arc<Ingress>>, classes: &[Arc<IngressClass>]) -> Vec<Arc<Ingress>> {
+/// Whether the Ingress has one of our classes. One without a class counts only if all default classes are ours.
+pub fn selects(classes: &[Arc<IngressClass>], ingress: &Ingress) -> bool {
     let mut defaults = classes.iter().filter(|class| is_default(class)).peekable();
-    let is_ours_by_default = defaults.peek().is_some() && defaults.all(|class| is_ours(class));
-    ingresses.retain(|ingress| match name_in(ingress) {
+    match name_in(ingress) {
         Some(name) => classes.iter().any(|class| class.name() == name && is_ours(class)),
-        None => is_ours_by_default,
-    });
-    // The sort is stable, and an informer lists by namespace and name.
-    ingresses.sort_by_key(|ingress| ingress.metadata.creation_timestamp);
-    ingresses
+        None => defaults.peek().is_some() && defaults.all(|class| is_ours(class)),
+    }
 }

@@ -47,6 +47,7 @@ pub use self::{
     annotations::networks,
     options::{misplaced_restriction, unhonoured_annotations},
     passthrough::settle_passthrough,
+    policy::BUDGET,
     service::backend_port,
 };
 use super::{
@@ -69,6 +70,37 @@ pub fn claims(ingresses: &[Arc<Ingress>]) -> Vec<Claim> {
     claims
 }
 
+/// The hosts that an Ingress may have an effect on, or depend on.
+pub struct Scope<'a> {
+    /// Those that it claims.
+    pub hosts: Vec<String>,
+    /// Whether it may serve unknown hosts, or give them a certificate.
+    pub reaches_unknown_hosts: bool,
+    /// The wildcards in its TLS entries, each with the name of the Secret.
+    pub wildcard_certificates: Vec<(&'a str, &'a str)>,
+    /// That of its authentication server, which is reached in another way if an Ingress serves it.
+    pub auth_host: Option<String>,
+}
+
+pub fn scope(ingress: &Ingress) -> Scope<'_> {
+    let spec = &ingress.spec;
+    let in_tls = || spec.tls.iter().flat_map(|tls| tls.hosts.iter().map(|it| (it.as_str(), tls.secret_name.as_str())));
+    let has_auth_url = ingress.metadata.annotations.keys().any(|key| key.as_str().ends_with(nginx::AUTH_URL));
+    let auth_server = has_auth_url.then(|| Options::read(ingress).nginx?.access.external?.address).flatten();
+    Scope {
+        hosts: hosts_of(ingress).into_iter().map(String::from).chain(further_hosts(ingress)).collect(),
+        reaches_unknown_hosts: spec.rules.is_empty()
+            || has_fallback(ingress)
+            || in_tls().any(|(host, _)| host == ANY_HOST),
+        wildcard_certificates: in_tls().filter(|(host, _)| host.starts_with('*')).collect(),
+        auth_host: auth_server.map(|(host, _)| host),
+    }
+}
+
+fn has_fallback(ingress: &Ingress) -> bool {
+    ingress.spec.default_backend.is_some() || ingress.spec.rules.iter().any(|rule| rule.host.is_empty())
+}
+
 /// The hosts in the rules and the TLS entries. A wildcard in a TLS entry counts only if the Ingress serves or shares
 /// all its hosts, since many namespaces may have a copy of one certificate.
 fn hosts_of(ingress: &Ingress) -> BTreeSet<&str> {
@@ -89,9 +121,7 @@ fn tls_wildcards(ingress: &Ingress) -> impl Iterator<Item = &str> {
 /// that namespace may serve. They claim nothing, but one that is recorded is kept, or those hosts would lose their
 /// certificate.
 pub fn fallback_wildcards(ingresses: &[Arc<Ingress>]) -> HashSet<(&str, &str)> {
-    let has_fallback =
-        |it: &&Arc<Ingress>| it.spec.default_backend.is_some() || it.spec.rules.iter().any(|rule| rule.host.is_empty());
-    let namespaces: HashSet<&str> = ingresses.iter().filter(has_fallback).map(|it| it.namespace()).collect();
+    let namespaces: HashSet<&str> = ingresses.iter().filter(|it| has_fallback(it)).map(|it| it.namespace()).collect();
     let ingresses = ingresses.iter().filter(|it| namespaces.contains(it.namespace()));
     ingresses.flat_map(|it| tls_wildcards(it).map(move |host| (host, it.namespace()))).collect()
 }
@@ -192,6 +222,7 @@ pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &
     policies.iter().for_each(|policy| tls::add_by_names(policy, lookup, owners, &mut hosts, plan));
     let mut builder = sites::Builder { input, hosts: &hosts, wildcards: &wildcards, owners, budget };
     hosts.iter().for_each(|(name, host)| builder.add(name, host, plan));
+    builder.budget.add_to(plan);
 }
 
 fn describe(ingress: &Ingress) -> String {

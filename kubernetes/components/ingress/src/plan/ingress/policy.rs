@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The bytes of filters for each namespace. Each route has its own copy, so one large Secret could fill all servers.
-const BUDGET: usize = 64 << 20;
+pub const BUDGET: usize = 64 << 20;
 
 #[derive(Default)]
 pub struct Budget<'a>(HashMap<&'a str, usize>);
@@ -43,6 +43,12 @@ impl<'a> Budget<'a> {
             let used = self.0.entry(namespace).or_default();
             *used = used.saturating_add(bytes);
             *used <= BUDGET
+        }
+    }
+
+    pub fn add_to(self, plan: &mut Plan) {
+        for (namespace, bytes) in self.0 {
+            plan.usage.entry(namespace.to_owned()).or_default().filter_bytes = bytes;
         }
     }
 

@@ -89,7 +89,7 @@ fn basic<'a>(reader: &mut Reader<'a>, namespace: &str) -> Option<Basic<'a>> {
 }
 
 fn external<'a>(reader: &mut Reader<'a>, namespace: &str) -> Option<External<'a>> {
-    let mut external = reader.restriction("auth-url", Reach::Paths, auth_url)?;
+    let mut external = reader.restriction(super::AUTH_URL, Reach::Paths, auth_url)?;
     external.headers = reader.restriction("auth-proxy-set-headers", Reach::Paths, |value| local_name(value, namespace));
     let filter = &mut external.filter;
     filter.method = reader.restriction("auth-method", Reach::Paths, token);

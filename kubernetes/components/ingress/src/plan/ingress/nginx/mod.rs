@@ -22,6 +22,7 @@ use super::{
 
 pub const ALIAS: &str = "server-alias";
 pub const WWW: &str = "from-to-www-redirect";
+pub const AUTH_URL: &str = "auth-url";
 const MAX_ALIASES: usize = 20;
 /// They tune nginx itself, or ask for what the proxy does anyway.
 const HARMLESS: &str = "affinity-mode auth-keepalive auth-keepalive-requests \

@@ -222,7 +222,7 @@ impl Running {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(proxy.accept(listener.into(), 80));
-        Self { address, services, record: plan.record }
+        Self { address, services, record: plan.record() }
     }
 
     async fn ask(&self, request: &str, headers: &[&str]) -> Answer {

@@ -17,13 +17,13 @@ fn exact_paths_come_before_the_longest_prefix_and_the_default_backend() {
 fn a_host_and_its_certificate_stay_with_their_namespace() {
     let owner = with_tls(ingress("owner", &["a.any.test /app Prefix"]), "a.any.test", "tls");
     let thief = with_tls(ingress("thief", &["a.any.test /app/login Prefix", " / Prefix"]), "a.any.test", "tls");
-    let record = planned(&[owner.clone(), thief.clone()], "").record;
+    let record = planned(&[owner.clone(), thief.clone()], "").record();
     // The thief's Ingress is the older one, and has been edited.
     let plan = planned(&[thief.clone(), owner], &record);
     assert_eq!(["/app/login", "/"].map(|path| target(&plan, "a.any.test", path)), ["owner", "404"]);
     assert_eq!(Vec::from_iter(plan.config.certificates.keys()), ["owner/tls"]);
     assert_eq!(problems(&plan), ["thief HostConflict"; 2]);
-    assert_eq!(planned(&[thief], &record).record, "a.any.test thief\n");
+    assert_eq!(planned(&[thief], &record).record(), "a.any.test thief\n");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn an_ingress_without_a_class_is_ours_only_by_an_undisputed_default() {
     let ingresses: Vec<_> = [named, legacy, ingress("classless", &[])].iter().map(decode).collect();
     let count = |own, other| {
         let classes = [class("rudder", class::CONTROLLER, own), class("traefik", "traefik.io/x", other)];
-        class::select(ingresses.clone(), &classes).len()
+        ingresses.iter().filter(|ingress| class::selects(&classes, ingress)).count()
     };
     assert_eq!([count("true", ""), count("", ""), count("true", "true"), count("", "true")], [2, 1, 1, 1]);
 }
@@ -124,9 +124,9 @@ fn a_recorded_wildcard_of_a_tls_entry_stays_while_its_namespace_serves_unnamed_h
     for ingresses in [[older, with_default], [named.clone(), ingress("site", &[" / Prefix"])]] {
         let plan = planned(&ingresses, record);
         assert_eq!((certificate(&plan, "*.any.test"), target(&plan, "*.any.test", "/")), (Some("site/tls"), "site"));
-        assert_eq!([plan.record, planned(&ingresses, "").record], [record, "a.any.test site\n"]);
+        assert_eq!([plan.record(), planned(&ingresses, "").record()], [record, "a.any.test site\n"]);
     }
-    assert_eq!(planned(&[named], record).record, "a.any.test site\n");
+    assert_eq!(planned(&[named], record).record(), "a.any.test site\n");
 }
 
 #[test]
