@@ -298,18 +298,13 @@ impl Reader {
         kind: u16,
         family: u8,
         filter: &[(u16, &str)],
-        mut take: impl FnMut(&[u8]) -> bool,
+        take: impl FnMut(&[u8]) -> bool,
     ) -> io::Result<()> {
         let socket = self.0.take().map_or_else(|| netlink::open(libc::NETLINK_NETFILTER), Ok)?;
         let mut payload = vec![family, 0, 0, 0];
         filter.iter().for_each(|(kind, text)| netlink::push_string(&mut payload, *kind, text));
-        let take = |message: &[u8]| {
-            #[cfg(test)]
-            if let Some((_, table)) = filter.first() {
-                *MESSAGES.lock().entry((*table).to_owned()).or_default() += 1;
-            }
-            take(message)
-        };
+        #[cfg(test)]
+        let take = counting(filter.first().map_or("", |(_, table)| table), take);
         self.0 = netlink::request(&socket, kind, true, &payload, take)?.then_some(socket);
         Ok(())
     }
@@ -337,6 +332,14 @@ impl Reader {
         self.dump(GET_ELEMENTS, family.number(), &[(TABLE, table), (SET_NAME, set)], |list| {
             attributes(value(body(list), ELEMENTS).unwrap_or_default()).all(|(_, element)| take(element))
         })
+    }
+}
+
+#[cfg(test)]
+fn counting(table: &str, mut take: impl FnMut(&[u8]) -> bool) -> impl FnMut(&[u8]) -> bool {
+    move |message| {
+        *MESSAGES.lock().entry(table.to_owned()).or_default() += 1;
+        take(message)
     }
 }
 
