@@ -77,7 +77,7 @@ enum Command {
     Ceilings(ceilings::Options),
     /// Serves KV, Lease and Watch with answers made up, to see what gRPC alone takes.
     Echo(echo::Options),
-    /// Puts and gets in a large store: beside compactions, beside snapshots, and as it grows.
+    /// Puts and gets in a large store: beside compactions, beside snapshots, and as it grows. Defragmentation.
     Scale(scale::Options),
     /// Loads both, stops them, and measures the restart.
     Restart(restart::Options),

@@ -14,14 +14,16 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use client::Connection;
-use proto::etcdserverpb::{CompactionRequest, SnapshotRequest, maintenance_client::MaintenanceClient};
+use proto::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, SnapshotRequest, maintenance_client::MaintenanceClient,
+};
 
 use crate::{
     Shape,
     drive::{self, Client},
     fill,
     measure::{Measured, Settings},
-    node::Cluster,
+    node::{self, Cluster},
     report::{self, mib, number},
     workload::{self, KeySpace, kv},
 };
@@ -51,6 +53,13 @@ enum Scale {
     /// p99 of puts while a snapshot is sent, against p99 when idle.
     Snapshot {
         #[arg(long, default_value_t = 1 << 20)]
+        keys: usize,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// The cost of a defragmentation: of a store without history, and after each key was replaced and compacted.
+    Defragment {
+        #[arg(long, default_value_t = 200_000)]
         keys: usize,
         #[command(flatten)]
         common: Common,
@@ -93,8 +102,10 @@ struct Common {
 type Lines = Vec<(String, f64)>;
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let (Scale::Compaction { common, .. } | Scale::Snapshot { common, .. } | Scale::Growth { common, .. }) =
-        &options.scale;
+    let (Scale::Compaction { common, .. }
+    | Scale::Snapshot { common, .. }
+    | Scale::Defragment { common, .. }
+    | Scale::Growth { common, .. }) = &options.scale;
     fs::create_dir_all(&common.dir)?;
     let ours = options.scale.measure(common, &common.pintle).await?;
     let theirs = options.scale.measure(common, &common.etcd).await?;
@@ -116,6 +127,7 @@ impl Scale {
             Scale::Snapshot { keys, common } => {
                 format!("Puts while a snapshot of {keys} keys of {} B is sent", common.value_size)
             }
+            Scale::Defragment { keys, common } => format!("Defragmenting {keys} keys of {} B", common.value_size),
             Scale::Growth { common, .. } => format!("Cost by keys in the store, values of {} B", common.value_size),
         }
     }
@@ -127,6 +139,7 @@ impl Scale {
         let lines = match self {
             Scale::Compaction { revisions, .. } => target.compaction(*revisions).await?,
             Scale::Snapshot { keys, .. } => target.snapshot(*keys).await?,
+            Scale::Defragment { keys, .. } => target.defragmentations(*keys).await?,
             Scale::Growth { keys, .. } => target.growth(keys).await?,
         };
         cluster.stop().await?;
@@ -221,6 +234,30 @@ impl Target<'_> {
         let per_snapshot = sent.elapsed.as_secs_f64() * sent.size as f64 / sent.bytes as f64;
         lines.push(("one snapshot at that rate, s".to_string(), per_snapshot));
         Ok(lines)
+    }
+
+    async fn defragmentations(&self, keys: usize) -> anyhow::Result<Lines> {
+        self.fill(0, keys).await?;
+        let mut lines = self.defragment("without history").await?;
+        let request = CompactionRequest { revision: self.fill(0, keys).await?, physical: true };
+        fill::kv(self.channels[0].clone()).compact(request).await.context("compact")?;
+        lines.extend(self.defragment("after a compaction").await?);
+        Ok(lines)
+    }
+
+    async fn defragment(&self, case: &str) -> anyhow::Result<Lines> {
+        let cpu_before = node::cpu_time(&self.cluster.pids())?;
+        let begin = Instant::now();
+        MaintenanceClient::new(self.channels[0].clone())
+            .defragment(DefragmentRequest {})
+            .await
+            .context("defragment")?;
+        let took = begin.elapsed();
+        let cpu = node::cpu_time(&self.cluster.pids())? - cpu_before;
+        Ok(vec![
+            (format!("{case}: time, s"), took.as_secs_f64()),
+            (format!("{case}: server CPU, s"), cpu.as_secs_f64()),
+        ])
     }
 
     async fn growth(&self, steps: &[usize]) -> anyhow::Result<Lines> {

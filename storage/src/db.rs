@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use proto::{Revision, mvccpb::KeyValue};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBRawIterator, FlushOptions, Options, ReadOptions, WaitForCompactOptions, WriteBatch, WriteOptions,
+    DBRawIterator, FlushOptions, LiveFile, Options, ReadOptions, WaitForCompactOptions, WriteBatch, WriteOptions,
 };
 
 use crate::{
@@ -328,15 +328,15 @@ impl Db {
         Ok(boundaries)
     }
 
-    /// Of the files that hold something of a piece of a column family.
-    fn file_bytes(&self, family: &str, from: Option<&Vec<u8>>, to: Option<&Vec<u8>>) -> Result<u64, StorageError> {
+    /// The files that hold something of a piece of a column family.
+    fn files(&self, family: &str, from: Option<&Vec<u8>>, to: Option<&Vec<u8>>) -> Result<Vec<LiveFile>, StorageError> {
         let mut files = self.raw.live_files().map_err(|e| self.error(e))?;
         files.retain(|file| {
             let is_before = from.is_some() && file.end_key.as_ref() < from;
             let is_behind = to.is_some_and(|to| file.start_key.as_ref() >= Some(to));
             file.column_family_name == family && !is_before && !is_behind
         });
-        Ok(files.iter().map(|file| file.size as u64).sum())
+        Ok(files)
     }
 
     fn cursor_with(&self, family: &'static str, options: ReadOptions) -> Cursor<'_> {
@@ -439,7 +439,7 @@ impl Db {
         fs::File::open(self.path()).and_then(|dir| free_bytes(&dir)).map_err(|e| StorageError::io(self.path(), e))
     }
 
-    /// Rewrites all files piece by piece, dropping what is deleted, for as long as `goes_on` and there are `free` bytes.
+    /// Rewrites the pieces that have deleted or replaced records, for as long as `goes_on` and there are `free` bytes.
     pub fn compact(
         &self,
         goes_on: impl Fn() -> bool,
@@ -455,7 +455,12 @@ impl Db {
                     return Ok(Defragmented::InPart);
                 }
                 let (from, to) = (piece.checked_sub(1).map(|before| &boundaries[before]), boundaries.get(piece));
-                let (free, needed) = (free()?, LEFT_FREE_BYTES + self.file_bytes(family, from, to)?);
+                let files = self.files(family, from, to)?;
+                if !files.iter().any(may_make_garbage) {
+                    continue;
+                }
+                let free = free()?;
+                let needed = LEFT_FREE_BYTES + files.iter().map(|file| file.size as u64).sum::<u64>();
                 if free < needed {
                     let (free, needed) = (free >> 20, needed.div_ceil(1 << 20));
                     let reason =
@@ -475,6 +480,12 @@ impl Db {
         }
         Ok(Defragmented::Whole)
     }
+}
+
+/// Whether a file may delete or replace records of older files. The keys of `data` and `events` have a revision, so they
+/// are never replaced. RocksDB reports no entries for a file whose counts it has not read yet.
+fn may_make_garbage(file: &LiveFile) -> bool {
+    !matches!(file.column_family_name.as_str(), DATA | EVENTS) || file.num_deletions > 0 || file.num_entries == 0
 }
 
 /// Why the store cannot be opened, with the file's name.
@@ -640,7 +651,7 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let db = Db::open(dir.path(), 1 << 20).unwrap();
         let mut batch = WriteBatch::default();
-        batch.put_cf(db.cf(DATA), b"key", b"value");
+        batch.delete_cf(db.cf(DATA), b"key");
         db.write(batch).unwrap();
         db.flush().unwrap();
         let before = tables(dir.path());
@@ -653,6 +664,35 @@ mod tests {
     }
 
     #[test]
+    fn files_are_rewritten_only_if_records_were_deleted() {
+        let dir = TempDir::new().unwrap();
+        let write = |db: &Db, change: &dyn Fn(&mut WriteBatch)| {
+            let mut batch = WriteBatch::default();
+            change(&mut batch);
+            db.write(batch).unwrap();
+            db.flush().unwrap();
+        };
+        let names = || tables(dir.path()).into_iter().collect::<std::collections::BTreeSet<_>>();
+        let db = Db::open(dir.path(), 1 << 20).unwrap();
+        for family in [DATA, EVENTS] {
+            for keys in [["a", "y"], ["b", "z"]] {
+                write(&db, &|batch| keys.iter().for_each(|key| batch.put_cf(db.cf(family), key, "value")));
+            }
+        }
+        let before = names();
+        assert_eq!(db.compact(|| true, || Ok(0)).unwrap(), Defragmented::Whole);
+        assert_eq!(names(), before);
+
+        for family in [DATA, EVENTS] {
+            write(&db, &|batch| ["a", "b", "y", "z"].iter().for_each(|key| batch.delete_cf(db.cf(family), key)));
+        }
+        drop(db);
+        let db = Db::open(dir.path(), 1 << 20).unwrap();
+        assert_eq!(db.compact(|| true, || Ok(u64::MAX)).unwrap(), Defragmented::Whole);
+        assert_eq!(db.property("rocksdb.live-sst-files-size").unwrap(), 0);
+    }
+
+    #[test]
     fn a_get_loads_only_a_part_of_a_large_index() {
         let dir = TempDir::new().unwrap();
         let key = |number: u16| [&[b'k'; 1000][..], &number.to_be_bytes()].concat();
@@ -661,7 +701,7 @@ mod tests {
         let mut batch = WriteBatch::default();
         (0..1000).for_each(|number| batch.put_cf(db.cf(DATA), key(number), [0; 16 << 10]));
         db.write(batch).unwrap();
-        assert_eq!(db.compact(|| true, || Ok(u64::MAX)).unwrap(), Defragmented::Whole);
+        db.raw.compact_range_cf(db.cf(DATA), None::<&[u8]>, None::<&[u8]>);
         drop(db);
         let db = Db::open(dir.path(), 64 << 20).unwrap();
         assert!(db.get(DATA, &key(500)).unwrap().is_some());

@@ -325,7 +325,7 @@ impl Store {
         Ok(index)
     }
 
-    /// Rewrites all files, for as long as `goes_on`. Nothing needs it; etcd has it, so it is there.
+    /// Frees the space of compacted history now, for as long as `goes_on`. RocksDB would do so with its later merges.
     pub fn defragment(&self, goes_on: impl Fn() -> bool) -> Result<Defragmented, StorageError> {
         let view = self.inner.view();
         if planted!(DefragmentTearsFamilies) {
