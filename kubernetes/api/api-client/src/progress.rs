@@ -15,6 +15,7 @@ use api_types::ApiObject;
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
+    task::JoinError,
     time::Instant,
 };
 
@@ -32,6 +33,22 @@ pub fn compute<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),
+    }
+}
+
+/// Like [`compute`], for frequent computations: this one runs on a blocking thread, and the task waits for it.
+///
+/// `compute` asks for a thread and does not wait until that has started. On busy cores, a run of short computations
+/// therefore starts a thread for each. Here a task needs one thread at most.
+pub async fn compute_apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+        return work();
+    }
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task too.
+        Err(Err(_cancelled)) => std::future::pending().await,
     }
 }
 
@@ -153,5 +170,17 @@ mod tests {
             compute(|| receiver.recv_timeout(Duration::from_secs(60)))
         });
         assert_eq!(computation.await.unwrap(), Ok(()));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_computation_apart_lets_other_tasks_run_and_passes_on_its_panic() {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let computation = tokio::spawn(async move {
+            tokio::spawn(async move { sender.send(()) });
+            compute_apart(move || receiver.recv_timeout(Duration::from_secs(60))).await
+        });
+        assert_eq!(computation.await.unwrap(), Ok(()));
+        let panic = tokio::spawn(compute_apart(|| panic!("planned"))).await.unwrap_err().into_panic();
+        assert_eq!(panic.downcast_ref(), Some(&"planned"));
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use api_client::{
     Client, EventRecorder, Key, Queue, Subscription,
-    progress::{Progress, Work, compute},
+    progress::{Progress, Work, compute_apart},
 };
 use api_types::ApiObject;
 use futures::FutureExt;
@@ -44,7 +44,7 @@ const ENQUEUE_COST: usize = 10;
 
 pub struct Worker {
     name: &'static str,
-    controller: Box<dyn Controller>,
+    controller: Arc<dyn Controller>,
     client: Client,
     /// The client of the informers, which may list everything.
     reader: Client,
@@ -72,7 +72,7 @@ impl Worker {
             queue: Queue::<Key>::with_max_backoff(instance.controller.max_backoff()).taking_turns(|key| &key.namespace),
             metrics: Metrics::of(instance.queue_name),
             progress: Progress::register(instance.name),
-            controller: instance.controller,
+            controller: instance.controller.into(),
             expectations: Expectations::default(),
             throttle: Throttle::default(),
             queued_at: Mutex::default(),
@@ -189,7 +189,11 @@ impl Worker {
         for _ in 0..READ_ROUNDS_MAX {
             let now = (self.clock)();
             work.advance();
-            let requests = match compute(|| self.controller.plan(key, &view, now)) {
+            let controller = self.controller.clone();
+            let owned_key = key.clone();
+            let planned;
+            (planned, view) = compute_apart(move || (controller.plan(&owned_key, &view, now), view)).await;
+            let requests = match planned {
                 Ok(plan) => {
                     return view
                         .unreadable
