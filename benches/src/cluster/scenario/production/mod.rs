@@ -37,6 +37,8 @@ pub const APPS_MAX: u32 = NODES * PODS_PER_NODE / (REPLICAS + JOBS_PER_APP);
 const NODES: u32 = 100;
 const JOBS_PER_APP: u32 = 4;
 const RELEASES_PER_APP: u32 = 5;
+/// With fewer lists by label, the idle second at the end of the phase would be a good part of their CPU.
+const LISTS: u32 = 1000;
 const CONCURRENCY: usize = 6;
 /// The servers are quiet in a second in which they use less than this, in percent of a core.
 const QUIET_PERCENT: f64 = 12.0;
@@ -75,14 +77,14 @@ impl Cluster {
         self.workloads(apps).await?;
 
         let by_label = |number| get(format!("{PODS}?labelSelector=app%3Dapp-{}&limit=500", number % apps));
-        self.phase("10 pods by label", self.send((0..100).map(by_label))).await?;
+        self.phase("10 pods by label", self.send((0..LISTS).map(by_label))).await?;
         let table = |_| ("/api/v1/pods".to_owned(), Verb::GET.accept(TABLE));
         self.phase("a table of all pods", self.send((0..10).map(table))).await?;
 
         let releases = (0..apps * RELEASES_PER_APP).map(|number| objects::release(number, number % apps));
         self.phase("creating a Secret of 100 KB", self.send(releases.map(post))).await?;
         let by_label = |number| get(format!("{SECRETS}?labelSelector=owner%3Dhelm,name%3Dapp-{}", number % apps));
-        self.phase("5 Secrets by label", self.send((0..50).map(by_label))).await?;
+        self.phase("5 Secrets by label", self.send((0..LISTS).map(by_label))).await?;
 
         let applications = (0..apps).map(objects::application);
         self.phase("creating a custom resource of 22 KB", self.send(applications.map(post))).await?;

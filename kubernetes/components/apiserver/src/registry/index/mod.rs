@@ -183,7 +183,6 @@ pub async fn select(registry: &Arc<Registry>, query: &Query<'_>) -> Result<Optio
         revision,
         detail,
         fills_cache,
-        is_serializable: at == At::Any,
     }))
 }
 

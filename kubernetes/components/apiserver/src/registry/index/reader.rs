@@ -38,8 +38,6 @@ pub struct Reader {
     pub(super) revision: i64,
     pub(super) detail: Detail,
     pub(super) fills_cache: bool,
-    /// Whether the list must not depend on the store's leader.
-    pub(super) is_serializable: bool,
 }
 
 impl Reader {
@@ -116,9 +114,9 @@ impl Reader {
             return Ok(Vec::new());
         }
         let keys: Vec<Bytes> = entries.iter().map(|entry| Bytes::copy_from_slice(&entry.key)).collect();
-        let found = match self.storage.get_all(&keys, self.revision, self.is_serializable).await {
-            // The member that was asked may not have reached the revision.
-            Err(_) if self.is_serializable => self.storage.get_all(&keys, self.revision, false).await?,
+        // Every member has the same values at a revision, so the leader is needed only if this one has not reached it.
+        let found = match self.storage.get_all(&keys, self.revision, true).await {
+            Err(_) => self.storage.get_all(&keys, self.revision, false).await?,
             found => found?,
         };
         if !found.iter().map(|stored| stored.revision).eq(entries.iter().map(|entry| entry.revision)) {

@@ -10,7 +10,7 @@ use aes::{
     Aes128, Aes192, Aes256,
     cipher::{
         BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit,
-        KeyInit, KeyIvInit, StreamCipher,
+        KeyInit,
         block_padding::Pkcs7,
         consts::{U12, U16},
     },
@@ -19,9 +19,7 @@ use aes_gcm::{
     AesGcm,
     aead::{Aead, AeadCore, Payload},
 };
-use poly1305::{Poly1305, universal_hash::UniversalHash};
-use salsa20::XSalsa20;
-use subtle::ConstantTimeEq;
+use dryoc::classic::crypto_secretbox::{crypto_secretbox_easy, crypto_secretbox_open_easy};
 
 const SHORT: &str = "the stored data was shorter than the required size";
 const BLOCK: usize = 16;
@@ -102,57 +100,53 @@ impl<C: Aead + AeadCore<NonceSize = U12> + Send + Sync> Cipher for Gcm<C> {
 
 struct Secretbox([u8; 32]);
 
-impl Secretbox {
-    /// Returns the key stream and the MAC. The first 32 bytes of the stream are the MAC's key.
-    fn start(&self, nonce: [u8; LONG_NONCE]) -> (XSalsa20, Poly1305) {
-        let mut stream = XSalsa20::new(&self.0.into(), &nonce.into());
-        let mut key = [0; 32];
-        stream.apply_keystream(&mut key);
-        (stream, Poly1305::new(&key.into()))
-    }
-}
-
 impl Cipher for Secretbox {
     fn encrypt(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
         let nonce: [u8; LONG_NONCE] = rand::random();
-        let (mut stream, tag) = self.start(nonce);
-        let mut sealed = plain.to_vec();
-        stream.apply_keystream(&mut sealed);
-        let tag = tag.compute_unpadded(&sealed);
-        [&nonce[..], &tag[..], &sealed].concat()
+        let mut sealed = vec![0; LONG_NONCE + TAG + plain.len()];
+        sealed[..LONG_NONCE].copy_from_slice(&nonce);
+        crypto_secretbox_easy(&mut sealed[LONG_NONCE..], plain, &nonce, &self.0).expect("there is room for the tag");
+        sealed
     }
 
     fn decrypt(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let (nonce, rest) = sealed.split_first_chunk::<LONG_NONCE>().ok_or(SHORT)?;
-        let (found, sealed) = rest.split_first_chunk::<TAG>().ok_or(SHORT)?;
-        let (mut stream, mut tag) = self.start(*nonce);
-        // Whole blocks need no padding, and this call processes several at a time.
-        let (blocks, partial) = sealed.split_at(sealed.len() - sealed.len() % BLOCK);
-        tag.update_padded(blocks);
-        if !bool::from(tag.compute_unpadded(partial)[..].ct_eq(found)) {
-            // Upstream returns this message for every decryption failure.
-            return Err("output array was not large enough for encryption");
-        }
-        let mut plain = sealed.to_vec();
-        stream.apply_keystream(&mut plain);
+        let (nonce, sealed) = sealed.split_first_chunk::<LONG_NONCE>().ok_or(SHORT)?;
+        let mut plain = vec![0; sealed.len().checked_sub(TAG).ok_or(SHORT)?];
+        // Upstream returns this message for every decryption failure.
+        crypto_secretbox_open_easy(&mut plain, sealed, nonce, &self.0)
+            .map_err(|_| "output array was not large enough for encryption")?;
         Ok(plain)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use aes::cipher::{KeyIvInit, StreamCipher};
     use base64::{Engine, prelude::BASE64_STANDARD};
+    use poly1305::Poly1305;
+    use salsa20::XSalsa20;
 
     use super::*;
 
-    /// Decryption computes the tag in another way than encryption.
+    /// The same construction from other libraries. The first 32 bytes of the key stream are the MAC's key.
+    fn reference_secretbox(key: [u8; 32], nonce: [u8; LONG_NONCE], plain: &[u8]) -> Vec<u8> {
+        let mut stream = [&[0; 32], plain].concat();
+        XSalsa20::new(&key.into(), &nonce.into()).apply_keystream(&mut stream);
+        let (mac_key, sealed) = stream.split_first_chunk::<32>().unwrap();
+        let tag = Poly1305::new(&(*mac_key).into()).compute_unpadded(sealed);
+        [&nonce[..], &tag[..], sealed].concat()
+    }
+
+    /// The library chooses among its vector routines by the length.
     #[test]
-    fn secretbox_decrypts_values_of_any_length() {
+    fn secretbox_equals_a_second_implementation_at_any_length() {
         let plain: Vec<u8> = (0..3 << 20).map(|_| rand::random()).collect();
         for length in (0..2200).chain([133_337, plain.len()]) {
             let key: [u8; 32] = rand::random();
             let cipher = secretbox(&key).unwrap();
             let mut sealed = cipher.encrypt(&plain[..length], b"");
+            let nonce = *sealed.first_chunk().unwrap();
+            assert!(sealed == reference_secretbox(key, nonce, &plain[..length]), "{length}");
             assert!(cipher.decrypt(&sealed, b"").unwrap() == plain[..length], "{length}");
             let at = rand::random_range(0..sealed.len());
             sealed[at] ^= 1;
