@@ -86,6 +86,18 @@ pub async fn degraded(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
     Some(Finding::new("VolumeDegraded", cause, next))
 }
 
+/// An expansion that has failed. Its pods go on with the former size.
+pub fn unexpanded(claim: &PersistentVolumeClaim) -> Option<Finding> {
+    let conditions = &claim.status.conditions;
+    let failed = ["ControllerResizeError", "NodeResizeError"].into_iter().find(|type_| conditions.is_true(*type_))?;
+    let condition = conditions.find(failed)?;
+    let size = claim.status.capacity.amount("storage");
+    let request = claim.spec.resources.requests.amount("storage");
+    let cause = format!("The claim {} could not grow from {size} to {request}.", claim.name());
+    let next = "Fix that error, or request a smaller size that is still above the present one.";
+    Some(Finding::new("ExpansionFailed", cause, next).with([condition.message.to_string()]))
+}
+
 /// A volume with which no pod can start, since its data is missing, has diverged, or may be newer elsewhere.
 async fn without_data(
     reader: &mut Reader<'_>,
@@ -312,6 +324,23 @@ mod tests {
         assert!(with("claimRef", json!({"namespace": "b", "name": "data"})).unwrap().contains("the claim b/data"));
         assert_eq!(with("claimRef", json!({"namespace": "a", "name": "data"})), None);
         assert_eq!(with("volumeMode", json!("Filesystem")), None);
+    }
+
+    #[test]
+    fn a_failed_expansion_is_reported_with_its_error() {
+        let with = |type_: &str| {
+            let condition = json!({"type": type_, "status": "True", "message": "resize2fs failed"});
+            let status = json!({"capacity": {"storage": "1Gi"}, "conditions": [condition]});
+            let spec = json!({"resources": {"requests": {"storage": "2Gi"}}});
+            let claim = json!({"metadata": {"name": "data"}, "spec": spec, "status": status});
+            unexpanded(&PersistentVolumeClaim::from_json(&claim).unwrap())
+        };
+        for type_ in ["NodeResizeError", "ControllerResizeError"] {
+            let finding = with(type_).unwrap();
+            assert_eq!(finding.cause, "The claim data could not grow from 1Gi to 2Gi.");
+            assert_eq!(finding.details, ["resize2fs failed"]);
+        }
+        assert!(with("FileSystemResizePending").is_none());
     }
 
     #[test]

@@ -115,6 +115,7 @@ async fn claim_and_consumers(reader: &mut Reader<'_>, claim: &PersistentVolumeCl
         }
     }
     if findings.is_empty() {
+        findings.extend(claim::unexpanded(claim));
         findings.extend(claim::degraded(reader, claim).await);
     }
     Diagnosis { state: format!("its phase is {}", claim.status.phase), findings }
