@@ -86,7 +86,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 fn trusting(ca: Option<&Path>) -> Result<ServerVerifier> {
     let Some(path) = ca else {
         let verifier = ServerVerifier::new(trust::system_roots());
-        let reason = "this system has no certificates of authorities; name a file of them (--cacert)";
+        let reason = "this system has no CA certificates; name a file of them (--cacert)";
         return if verifier.trusts_nobody() { Err(Error::Tls(reason.to_string())) } else { Ok(verifier) };
     };
     let given = certificates(path)?;

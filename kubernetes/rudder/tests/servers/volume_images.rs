@@ -47,6 +47,7 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
     worker.must(&format!("test ! -e {data}/later"));
 
     server.must("timeout 300 rudder volume restore data --into plain --class local-path");
+    server.refused("rudder volume restore data --into plain --class local-path --size 1Ti", "delete it to change them");
     let plain = format!("cat {VOLUMES}/{}/log", volume_of(&client, "plain").await);
     let copied = worker.must(&plain);
     assert!(!copied.is_empty() && written.starts_with(&copied), "{copied}");

@@ -77,13 +77,7 @@ pub async fn degraded(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
         claim.name(),
         volume.degradation(is_ready)?
     );
-    let next = match volume.replicas.repair_percent() {
-        Some(_) => "Wait. `rudder volume list` shows the progress.",
-        None => {
-            "Bring that copy back, or add a node with room. A copy that stays away for 10 minutes is rebuilt there."
-        }
-    };
-    Some(Finding::new("VolumeDegraded", cause, next))
+    Some(Finding::new("VolumeDegraded", cause, volume.degradation_advice()))
 }
 
 /// An expansion that has failed. Its pods go on with the former size.

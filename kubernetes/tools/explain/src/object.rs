@@ -3,7 +3,7 @@
 use api_client::Resource;
 use api_types::{
     Json, Time,
-    core::{Node, PersistentVolumeClaim, Pod},
+    core::{Node, PersistentVolumeClaim, PersistentVolumeClaimPhase, Pod},
     meta::{ObjectMeta, PartialObjectMetadata},
 };
 use schema::{Object, ObjectExt as _};
@@ -14,7 +14,7 @@ use crate::{
     explanation::Diagnosis,
     namespace, node, pod,
     reader::Reader,
-    severity, stranded,
+    severity, stranded, text,
     traffic::{connection, ingress, route, service},
     webhook,
     workloads::{deployment, job, progress, sets},
@@ -118,7 +118,11 @@ async fn claim_and_consumers(reader: &mut Reader<'_>, claim: &PersistentVolumeCl
         findings.extend(claim::unexpanded(claim));
         findings.extend(claim::degraded(reader, claim).await);
     }
-    Diagnosis { state: format!("its phase is {}", claim.status.phase), findings }
+    let mut state = format!("its phase is {}", claim.status.phase);
+    if claim.status.phase == PersistentVolumeClaimPhase::Bound && !findings.is_empty() {
+        state = format!("it is Bound, but has {}", text::count(findings.len(), "problem"));
+    }
+    Diagnosis { state, findings }
 }
 
 /// Adds the Warning events that the kind's check has not told.

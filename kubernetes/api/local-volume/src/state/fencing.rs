@@ -256,4 +256,13 @@ impl Volume {
         let obstacle = obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
         Some(format!("the copy on node {} {state}{obstacle}", other.node()))
     }
+
+    /// What an operator can do about a [`degradation`](Self::degradation).
+    pub fn degradation_advice(&self) -> &'static str {
+        match (self.replicas.repair_percent(), &self.replicas.obstacle) {
+            (Some(_), _) => "Wait. `rudder volume list` shows the progress.",
+            (None, Some(_)) => "Bring the second copy back, or add a node with room for it.",
+            (None, None) => "Bring the second copy back. Otherwise a node with room rebuilds it after 10 minutes.",
+        }
+    }
 }

@@ -94,6 +94,12 @@ pub async fn begin(
     };
     let is_ours = claim.annotation(RESTORED_FROM) == Some(&backup.snapshot) && !claim.is_deleted();
     ensure!(is_ours, "the claim {name} exists already: delete it, or give --into another name");
+    let class = claim.spec.storage_class_name.as_deref().unwrap_or_default();
+    let size = claim.spec.resources.requests.amount("storage");
+    ensure!(
+        class == model.spec.storage_class_name.as_str() && size == model.spec.capacity.amount("storage"),
+        "an earlier restore has created the claim {name} with the class {class} and the size {size}: delete it to change them"
+    );
 
     let begin = |volume: &mut Volume| {
         if volume.transfer.is_none() && !volume.has_directory {

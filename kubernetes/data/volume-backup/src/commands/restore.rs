@@ -245,10 +245,13 @@ async fn restore_into(
             .await?;
     let finished = progress::finish(client, vec![volume], "restored").await;
     if finished.is_err() {
-        eprintln!("Repeat the command, or remove the new claim: `kubectl delete pvc -n {} {name}`", original.namespace);
         if local_volume::state::image(&model).is_some() {
-            eprintln!("If it has no space left, remove it and give a larger --size, which also adds inodes.");
+            eprintln!(
+                "If the new claim has no space left, remove it and give a larger --size, which also adds inodes."
+            );
         }
+        eprintln!("To remove the new claim: `kubectl delete pvc -n {} {name}`", original.namespace);
+        eprintln!("After a temporary fault, repeat the command instead.");
     }
     finished
 }

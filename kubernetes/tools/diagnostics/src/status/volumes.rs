@@ -120,7 +120,8 @@ pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
 fn degraded(volumes: &[Volume], is_ready: impl Fn(&str) -> bool + Copy) -> Vec<Finding> {
     let all = Vec::from_iter(volumes.iter().filter_map(|volume| Some((volume, volume.degradation(is_ready)?))));
     let finding = |(volume, cause): &(&Volume, String)| {
-        Finding::warning(format!("the claim {}/{} is degraded", volume.namespace, volume.claim), cause.clone())
+        let message = format!("the claim {}/{} is degraded: {cause}", volume.namespace, volume.claim);
+        Finding::warning(message, volume.degradation_advice())
     };
     let more = all.len().checked_sub(NAMES_MAX).filter(|more| *more > 0);
     let more = more
