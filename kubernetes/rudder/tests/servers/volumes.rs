@@ -1,12 +1,12 @@
 //! The default class's volumes and their trash, on a disk that fills up; and their reset on a disk with other files.
 
 use api_client::{
-    DeleteOptions, Selection,
-    resource::{DEPLOYMENTS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
+    Client, DeleteOptions, Selection,
+    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use testkit::{Lab, eventually, until, workloads};
+use testkit::{Lab, Machine, eventually, until, workloads};
 
 use crate::cluster::{claim, fill_volume};
 
@@ -125,6 +125,15 @@ pub async fn the_trash_is_emptied_before_a_pod_is_evicted(lab: Lab) {
     assert_eq!(server.must(&format!("ls {TRASH}")).trim(), "pvc-newer.9999999999.7200");
     assert!(!server.log().contains("evicting a pod"));
     assert_eq!(client.get(&PODS, "default", "bystander").await.unwrap().text("/status/phase"), "Running");
+    assert!(!has_disk_pressure(&client, &server).await);
+
+    server.must("dd if=/dev/zero of=/var/lib/disk/filler bs=1M count=32");
+    until("the trash is not enough", async || has_disk_pressure(&client, &server).await).await;
+    assert_eq!(server.must(&format!("ls {TRASH}")).trim(), "");
+}
+
+async fn has_disk_pressure(client: &Client, server: &Machine) -> bool {
+    client.get(&NODES, "", server.name()).await.unwrap().is_condition_true("DiskPressure")
 }
 
 pub async fn a_reset_deletes_only_rudders_volumes(lab: Lab) {

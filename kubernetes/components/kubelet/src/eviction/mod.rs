@@ -31,7 +31,7 @@ use crate::{
     disk::{Disk, disk, saturate},
     host::Host,
     node,
-    options::eviction::{Signal, Threshold},
+    options::eviction::{Signal, Threshold, Thresholds},
     pod::gc,
     stats::{PodUsage, Snapshot, StatsProvider},
     termination::Termination,
@@ -69,9 +69,14 @@ async fn relieve_pressure(
 ) {
     let split_thresholds = host.options.pressure.for_split_image_fs();
     let mut state = State::default();
+    // The conditions have a state of their own, because a shortage that the trash can end is not published.
+    let mut published = State::default();
+    let publish = |current: Vec<NodeConditionType>| {
+        conditions.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+    };
     let mut images = ImageGc::default();
     let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
-    let mut disk_pressure_since = None;
+    let mut disk_pressure_since: Option<Instant> = None;
     let mut were_claims_short = false;
     let mut over_limit = HashSet::new();
     loop {
@@ -93,8 +98,12 @@ async fn relieve_pressure(
             // Unused images may be all that keeps a claim stopped.
             next_image_gc = Instant::now();
         }
-        let excused = without_claims(&host, &directories, &snapshot, &observations, &blames).await;
-        let (mut current, met) = state.next(thresholds, &excused, snapshot.time);
+        let mut excused = without_claims(&host, &directories, &snapshot, &observations, &blames).await;
+        let (_, met) = state.next(thresholds, &excused, snapshot.time);
+        if disk_pressure_since.is_none_or(|since| since.elapsed() < TRASH_WAIT_MAX) {
+            excuse_trash(thresholds, &directories, &mut excused).await;
+        }
+        let (mut current, _) = published.next(thresholds, &excused, snapshot.time);
         // This has no transition period: a server frees its reserve at once, and new pods can start then.
         let is_exhausted = |(signal, blame): (&Signal, &Blame)| {
             blame.is_exhausted
@@ -103,7 +112,7 @@ async fn relieve_pressure(
         if blames.iter().any(is_exhausted) && !current.contains(&NodeConditionType::DiskPressure) {
             current.push(NodeConditionType::DiskPressure);
         }
-        conditions.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+        publish(current);
         if enforce_storage_limits(&host, &snapshot.pods, &mut over_limit).await {
             // What those pods have freed may end the pressure.
             continue;
@@ -148,10 +157,13 @@ async fn relieve_pressure(
             {
                 continue;
             }
-            let (_, still_met) = state.next(thresholds, &observe(&host, &directories, &snapshot), Time::now());
+            let remaining = observe(&host, &directories, &snapshot);
+            let (_, still_met) = state.next(thresholds, &remaining, Time::now());
             if still_met != Some(threshold) {
                 continue;
             }
+            // The replacement of an evicted pod must not be scheduled here.
+            publish(published.next(thresholds, &remaining, Time::now()).0);
             disk.exited = exited_containers(&host, &snapshot).await;
         }
         match plan::select_victim(threshold.signal, &snapshot.pods, &disk) {
@@ -198,6 +210,20 @@ async fn without_claims(
         }
     }
     observations
+}
+
+/// Drops the observations of short file systems that have a trash to empty. Without the trash, that space would be
+/// free, and DiskPressure would keep new pods off the node for its whole transition period.
+async fn excuse_trash(thresholds: &Thresholds, directories: &Directories, observations: &mut Observations) {
+    for threshold in &thresholds.list {
+        if let Some(found) = observations.get(&threshold.signal)
+            && found.available < threshold.least.of(found.capacity)
+            && let Some(full) = directories.of_signal(threshold.signal)
+            && trash::has_entries(file_systems::shares_space_with(full)).await
+        {
+            observations.remove(&threshold.signal);
+        }
+    }
 }
 
 /// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.

@@ -121,6 +121,11 @@ pub async fn reclaim(node: &str, is_short: impl Fn(&Path) -> bool + Clone + Send
     sweep(node, list_all(is_short.clone()).await, move |entry| is_short(&entry.trash)).await;
 }
 
+/// Whether a trash directory that `is_wanted` accepts has an entry. That function may block.
+pub async fn has_entries(is_wanted: impl Fn(&Path) -> bool + Clone + Send + 'static) -> bool {
+    !list_all(is_wanted).await.is_empty()
+}
+
 /// Merges the roots in the file with those in memory. After a failure, as on a full disk, the next call tries again.
 fn sync_roots(file: &Path) -> io::Result<()> {
     let stored: BTreeSet<PathBuf> = match fs::read(file) {
