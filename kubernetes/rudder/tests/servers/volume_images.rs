@@ -47,7 +47,11 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
     worker.must(&format!("test ! -e {data}/later"));
 
     server.must("timeout 300 rudder volume restore data --into plain --class local-path");
-    server.refused("rudder volume restore data --into plain --class local-path --size 1Ti", "delete it to change them");
+    let restored = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "plain").await.unwrap();
+    let snapshot = &restored.text("/metadata/annotations/rudder.io~1restored-from")[..8];
+    let again = format!("rudder volume restore data --backup {snapshot} --into plain --class local-path");
+    server.refused(&format!("{again} --size 1Ti"), "delete it to change them");
+    server.must(&format!("timeout 300 {again}"));
     let plain = format!("cat {VOLUMES}/{}/log", volume_of(&client, "plain").await);
     let copied = worker.must(&plain);
     assert!(!copied.is_empty() && written.starts_with(&copied), "{copied}");
@@ -68,7 +72,7 @@ pub async fn an_image_has_its_size_and_is_backed_up_moved_and_undeleted(lab: Lab
         client.get(&PERSISTENT_VOLUMES, "", &volume).await.is_err_and(|error| error.is_not_found())
     })
     .await;
-    assert!(!has_loop_device(&server, &volume));
+    until("the server has closed the image", async || !has_loop_device(&server, &volume)).await;
     server.must("timeout 300 rudder undelete pvc/data");
     client.create(&DEPLOYMENTS, &deployment_with_claim(WRITER)).await.unwrap();
     grown(&server, &log, &written).await;
