@@ -6,6 +6,8 @@ DriverInfo:
   SupportedFsType: {ext4: {}}
   SupportedMountOption: {nodiratime: {}}
   TopologyKeys: [kubernetes.io/hostname]
+  # A replicated volume needs two nodes.
+  NumAllowedTopologies: 2
   Capabilities:
     persistence: true
     block: true
