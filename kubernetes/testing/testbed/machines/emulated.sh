@@ -31,7 +31,7 @@ install_worker() {
   vm "$i" put "$RUDDER" /usr/bin/rudder
   vm "$i" put "$testbed/../../rudder/packaging/rudder.service" /usr/lib/systemd/system
   vm "$i" put "$TESTBED/images.tar"
-  # The import also unpacks. Under emulation, that can take longer than the kubelet waits for a container's creation.
+  # The images are unpacked now, because under emulation a first container would time out while that is done.
   vm "$i" run sh -ec 'ctr -n k8s.io images import images.tar >/dev/null; rm images.tar; systemctl daemon-reload'
   # These take a third of a boot.
   vm "$i" run systemctl --quiet mask apparmor modprobe@drm
