@@ -50,8 +50,7 @@ start_emulated_cluster() {
   trap end_emulated_cluster EXIT
   kubectl taint node h1 node-role.kubernetes.io/control-plane:NoSchedule >/dev/null
   "$testbed/images/manage" save "$TESTBED/images.tar" "${images[@]}"
-  # The first `up` builds the image that all share.
-  vm 2 up
+  vm 2 image
   for i in "${workers[@]}"; do
     install_worker "$i" &
     pids+=($!)
