@@ -5,7 +5,7 @@
 //! | [`wire`] | gRPC over HTTP/2, as cheap as it can be for the sender of load |
 //! | [`drive`], [`schedule`] | the loop that issues operations, closed or open |
 //! | [`measure`] | what is measured meanwhile |
-//! | [`workload`] | what the operations are |
+//! | [`workload`], [`seed`] | what the operations are; their random choices and values |
 //! | [`fill`] | many keys, quickly |
 //! | [`node`] | servers as child processes: start, readiness, CPU time, memory, disk, stop |
 //! | [`echo`], [`ceilings`] | a server that does nothing; what gRPC alone and the disk alone can do |
@@ -35,6 +35,7 @@ mod report;
 mod restart;
 mod scale;
 mod schedule;
+mod seed;
 mod table;
 mod wire;
 mod workload;
@@ -55,6 +56,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Of the values that are written, and of the choice of keys and objects.
+    #[arg(long, global = true, default_value_t = 0)]
+    seed: u64,
 }
 
 #[derive(Subcommand)]
@@ -171,6 +175,7 @@ pub fn positive(text: &str) -> Result<f64, String> {
 
 fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
+    seed::set(cli.seed);
     match &cli.command {
         Command::Cluster(options) => return cluster::run(options),
         Command::Production(options) => return cluster::run_production(options),

@@ -198,25 +198,20 @@ pub fn written_bytes(pids: &[u32]) -> anyhow::Result<u64> {
     Ok(sum)
 }
 
-/// User and system time of the processes, summed.
+/// User and system time of the processes, summed. `/proc` has it only in ticks of 10 ms, which small loads do not reach.
 pub fn cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
-    // SAFETY: sysconf takes no pointers.
-    let ticks_per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    anyhow::ensure!(ticks_per_second > 0, "the clock tick is unknown");
-    let mut ticks = 0;
-    for pid in pids {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
-        ticks += cpu_ticks(&stat).with_context(|| format!("/proc/{pid}/stat"))?;
-    }
-    Ok(Duration::from_secs_f64(ticks as f64 / ticks_per_second as f64))
-}
-
-/// utime + stime, fields 14 and 15. The second field is the program's name, which may hold anything, `)` included.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let of = |pid: &u32| {
+        let mut clock = 0;
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: both pointers are valid for the calls.
+        let is_read = unsafe {
+            libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) == 0
+                && libc::clock_gettime(clock, &raw mut time) == 0
+        };
+        anyhow::ensure!(is_read, "process {pid} has no CPU clock");
+        Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
+    };
+    pids.iter().map(of).sum()
 }
 
 pub fn own_cpu_time() -> Duration {
@@ -287,13 +282,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_ticks_are_read_past_any_program_name() {
-        let stat = "42 (a) b) (c) S 1 42 42 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 12 0 100 1 1 1";
-        assert_eq!(cpu_ticks(stat), Some(300));
-        assert_eq!(cpu_ticks("42 (a"), None);
-    }
-
-    #[test]
     fn memory_is_read_in_bytes() {
         let status = "Name:\tx\nVmRSS:\t  2048 kB\nRssAnon:\t    1024 kB\n";
         assert_eq!(parse_memory(status), Some(Memory { rss_bytes: 2 << 20, anon_bytes: 1 << 20 }));
@@ -304,7 +292,8 @@ mod tests {
     fn own_processes_can_be_measured() {
         let pid = std::process::id();
         assert!(memory(&[pid]).unwrap().rss_bytes > 0);
-        cpu_time(&[pid]).unwrap();
+        assert!(cpu_time(&[pid]).unwrap() > Duration::ZERO);
+        assert!(cpu_time(&[pid, 1 << 23]).is_err(), "no process has an id above 2^22");
         written_bytes(&[pid]).unwrap();
     }
 

@@ -57,7 +57,8 @@ enum Scale {
         #[command(flatten)]
         common: Common,
     },
-    /// The cost of a defragmentation: of a store without history, and after each key was replaced and compacted.
+    /// The cost of a defragmentation without history, of a compaction after each key was replaced, and of a
+    /// defragmentation after that.
     Defragment {
         #[arg(long, default_value_t = 200_000)]
         keys: usize,
@@ -240,18 +241,19 @@ impl Target<'_> {
         self.fill(0, keys).await?;
         let mut lines = self.defragment("without history").await?;
         let request = CompactionRequest { revision: self.fill(0, keys).await?, physical: true };
-        fill::kv(self.channels[0].clone()).compact(request).await.context("compact")?;
+        lines.extend(self.cost("the compaction", fill::kv(self.channels[0].clone()).compact(request)).await?);
         lines.extend(self.defragment("after a compaction").await?);
         Ok(lines)
     }
 
     async fn defragment(&self, case: &str) -> anyhow::Result<Lines> {
+        self.cost(case, MaintenanceClient::new(self.channels[0].clone()).defragment(DefragmentRequest {})).await
+    }
+
+    async fn cost<T>(&self, case: &str, request: impl Future<Output = tonic::Result<T>>) -> anyhow::Result<Lines> {
         let cpu_before = node::cpu_time(&self.cluster.pids())?;
         let begin = Instant::now();
-        MaintenanceClient::new(self.channels[0].clone())
-            .defragment(DefragmentRequest {})
-            .await
-            .context("defragment")?;
+        request.await.context(case.to_owned())?;
         let took = begin.elapsed();
         let cpu = node::cpu_time(&self.cluster.pids())? - cpu_before;
         Ok(vec![

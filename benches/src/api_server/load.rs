@@ -22,13 +22,17 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
+use rand::Rng as _;
 use rustls::{ClientConfig, pki_types::ServerName};
 use serde_json::json;
 use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::TlsConnector;
 
 use super::wrk;
-use crate::measure::{latencies, micros};
+use crate::{
+    measure::{latencies, micros},
+    seed,
+};
 
 /// Where lists and watches look; what is created goes elsewhere.
 const FILLED: &str = "kube-public";
@@ -176,12 +180,13 @@ fn pod_on(node: &str, name: &str, turn: u64) -> Bytes {
 }
 
 fn template() -> String {
+    let hash = format!("{:010x}", seed::random(0).random_range(0..1_u64 << 40));
     let pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
             "name": "@name",
-            "labels": {"app": "web", "tier": "frontend", "pod-template-hash": "7887448d46", "turn": "@turn"},
+            "labels": {"app": "web", "tier": "frontend", "pod-template-hash": hash, "turn": "@turn"},
             "annotations": {"prometheus.io/scrape": "true", "prometheus.io/port": "8080"},
         },
         "spec": {"nodeName": "@node", "containers": [{

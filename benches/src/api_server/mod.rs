@@ -135,6 +135,7 @@ async fn measure(
         ("API server CPU us/operation", each(after.0 - before.0)),
         ("store CPU us/operation", each(after.1 - before.1)),
         ("RSS MiB", mib(server.memory()?.rss_bytes)),
+        ("errors", outcome.errors.values().sum::<u64>() as f64),
     ];
     Ok((outcome, rows))
 }

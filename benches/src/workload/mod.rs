@@ -38,13 +38,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use rand::{Rng, RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, RngCore, rngs::SmallRng};
 
 use crate::{
     Shape,
     drive::{self, Client},
     fill,
     measure::{Measured, Settings},
+    seed,
     wire::protobuf,
 };
 
@@ -290,7 +291,7 @@ fn each<C: Client + 'static>(spec: &Spec, client: impl Fn(usize) -> C) -> Vec<Bo
 }
 
 fn random(client: usize) -> SmallRng {
-    SmallRng::seed_from_u64(client as u64 + 1)
+    seed::random(client as u64 + 1)
 }
 
 /// Values repeat after so many bytes.
@@ -299,7 +300,7 @@ const VALUES_BYTES: usize = 32 << 20;
 /// A value that does not compress: compression would flatter one store over the other.
 pub fn value(size: usize) -> Bytes {
     let mut value = vec![0; size];
-    SmallRng::seed_from_u64(size as u64).fill_bytes(&mut value);
+    seed::random(size as u64).fill_bytes(&mut value);
     value.into()
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
+use rand::Rng as _;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -24,6 +25,7 @@ use crate::{
     },
     node,
     report::mib,
+    seed,
 };
 
 /// The Nodes have no kubelets, and must get no taints for that.
@@ -76,14 +78,15 @@ impl Cluster {
         sleep(START_REST).await;
         self.workloads(apps).await?;
 
-        let by_label = |number| get(format!("{PODS}?labelSelector=app%3Dapp-{}&limit=500", number % apps));
+        let any_app = |turn: u32| seed::random(turn.into()).random_range(0..apps);
+        let by_label = |turn| get(format!("{PODS}?labelSelector=app%3Dapp-{}&limit=500", any_app(turn)));
         self.phase("10 pods by label", self.send((0..LISTS).map(by_label))).await?;
         let table = |_| ("/api/v1/pods".to_owned(), Verb::GET.accept(TABLE));
         self.phase("a table of all pods", self.send((0..10).map(table))).await?;
 
         let releases = (0..apps * RELEASES_PER_APP).map(|number| objects::release(number, number % apps));
         self.phase("creating a Secret of 100 KB", self.send(releases.map(post))).await?;
-        let by_label = |number| get(format!("{SECRETS}?labelSelector=owner%3Dhelm,name%3Dapp-{}", number % apps));
+        let by_label = |turn| get(format!("{SECRETS}?labelSelector=owner%3Dhelm,name%3Dapp-{}", any_app(turn)));
         self.phase("5 Secrets by label", self.send((0..LISTS).map(by_label))).await?;
 
         let applications = (0..apps).map(objects::application);
@@ -91,7 +94,7 @@ impl Cluster {
         let patch = |number: u32| {
             let patch = json!({"status": {"reconciledAt": number.to_string()}});
             let verb = Verb::patch("application/merge-patch+json", patch).accept(JSON);
-            (format!("{APPLICATIONS}/app-{}", number % apps), verb)
+            (format!("{APPLICATIONS}/app-{}", any_app(number)), verb)
         };
         self.phase("a patch of one of its fields", self.send((0..apps * 4).map(patch))).await?;
 

@@ -3,11 +3,15 @@
 use std::net::Ipv4Addr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rand::RngCore as _;
 use serde_json::{Value, json};
 
-use crate::cluster::{
-    template::{self, digest},
-    workload::{self, Creation},
+use crate::{
+    cluster::{
+        template::{self, digest},
+        workload::{self, Creation},
+    },
+    seed,
 };
 
 pub const REPLICAS: u32 = 10;
@@ -67,7 +71,7 @@ pub fn running(number: u32) -> Value {
 /// A Secret like Helm's record of a release. That is compressed, so the data is random.
 pub fn release(number: u32, app: u32) -> Creation {
     let mut data = vec![0_u8; RELEASE_BYTES];
-    rand::fill(&mut data[..]);
+    seed::random(number.into()).fill_bytes(&mut data);
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": format!("release-{number}"), "labels": {"owner": "helm", "name": format!("app-{app}")}},
