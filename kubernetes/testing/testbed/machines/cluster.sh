@@ -73,15 +73,20 @@ END
   hosts start "$i" registry "$testbed/images/manage" serve 127.0.0.1 5001
 }
 
+# Makes the directory of a set of hosts, which end with the script.
+create_testbed() {
+  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
+  export TESTBED
+  trap 'save_logs || true; hosts down' EXIT
+}
+
 # The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
 # bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
 # Sets `first_start` to the time at which that server is started. The caller's function `after_boot`, if there is one,
 # runs before anything is started in the hosts.
 start_cluster() {
   local i join role
-  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
-  export TESTBED
-  trap 'save_logs || true; hosts down' EXIT
+  create_testbed
   hosts up "$1"
   ! declare -F after_boot >/dev/null || after_boot
   for i in $(seq "$1"); do prepare_host "$i" "${2:-}"; done
