@@ -44,13 +44,17 @@ use self::{
     feed::{Command, write_line, write_refusal},
     ports::Listeners,
 };
-use crate::{PORTS, config::Update, proxy::Proxy};
+use crate::{
+    PORTS,
+    config::Update,
+    proxy::{Proxy, Workers},
+};
 
 /// The name under which the program must call [`main`].
 pub const PROGRAM: &str = "rudder-ingress";
 /// The user and group of the process. Debian reserves this number and gives it to nobody.
 const ID: u32 = 65533;
-const MAX_THREADS: usize = 8;
+const MAX_WORKERS: usize = 8;
 /// How long a process that was replaced keeps its WebSockets and streams.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -72,9 +76,9 @@ pub(crate) fn feed_command() -> io::Result<String> {
 pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode {
     // SAFETY: the caller guarantees that there is one thread, and nothing in this process owns a descriptor yet.
     let served = unsafe { privileges::detach(c"rudder-ingress") }.and_then(|()| {
-        let threads = std::thread::available_parallelism()?.get().min(MAX_THREADS);
+        // This runtime only accepts connections, also while the main thread loads an update. The workers serve them.
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(threads).thread_name(PROGRAM).enable_all().build()?;
+        let runtime = runtime.worker_threads(1).thread_name(PROGRAM).enable_all().build()?;
         runtime.spawn(background);
         runtime.block_on(serve())
     });
@@ -86,7 +90,8 @@ pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode
 async fn serve() -> io::Result<()> {
     let path = socket_path()?;
     let feed_command = feed_command()?;
-    let proxy = Proxy::new(log::path())?;
+    let workers = Workers::start(std::thread::available_parallelism()?.get().min(MAX_WORKERS), PROGRAM)?;
+    let proxy = Proxy::new(log::path(), workers)?;
     let mut listeners = Listeners::new(proxy.clone());
     listeners.update(serde_json::from_reader(io::stdin().lock())?).await;
     handover::take(&path).await.into_iter().try_for_each(|listener| listeners.add(listener))?;

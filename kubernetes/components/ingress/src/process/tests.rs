@@ -26,7 +26,7 @@ fn with_ports(ports: &[u16]) -> Update {
 }
 
 async fn serving(ports: &[u16], sockets: Vec<TcpListener>) -> Listeners {
-    let mut listeners = Listeners::new(Proxy::new(PathBuf::new()).unwrap());
+    let mut listeners = Listeners::new(Proxy::new(PathBuf::new(), Workers::of_test()).unwrap());
     listeners.update(with_ports(ports)).await;
     sockets.into_iter().for_each(|socket| listeners.add(socket).unwrap());
     listeners

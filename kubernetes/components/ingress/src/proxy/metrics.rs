@@ -13,7 +13,6 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 
 use super::budget::Usage;
 use crate::config::Source;
@@ -95,7 +94,7 @@ pub struct RouteSnapshot {
 }
 
 impl Snapshot {
-    pub(super) fn new(usage: Usage, lost_log_lines: u64) -> Self {
+    pub(super) fn new(usage: Usage, lost_log_lines: u64, tasks: u64) -> Self {
         let routes: Vec<_> = ROUTES.lock().values().filter_map(Weak::upgrade).collect();
         let routes = routes.iter().filter(|route| route.statuses.iter().any(|count| count.load(Relaxed) > 0));
         let routes = routes.map(|route| RouteSnapshot {
@@ -105,7 +104,6 @@ impl Snapshot {
             microseconds: route.microseconds.load(Relaxed),
             bytes: route.bytes.load(Relaxed),
         });
-        let tasks = Handle::try_current().map_or(0, |runtime| runtime.metrics().num_alive_tasks() as u64);
         Self { usage, lost_log_lines, tasks, routes: routes.collect() }
     }
 }
@@ -130,7 +128,7 @@ impl Display for Snapshot {
             ("budget_bytes", "gauge", "Memory that connections may use.", self.usage.limit),
             ("shed_connections_total", "counter", "Connections closed to stay within limits.", self.usage.shed),
             ("access_log_lost_lines_total", "counter", "Lines that could not be written.", self.lost_log_lines),
-            ("tasks", "gauge", "Tasks in the proxy's runtime.", self.tasks),
+            ("tasks", "gauge", "Tasks of the proxy's worker threads.", self.tasks),
         ] {
             let name = family(out, name, type_, help)?;
             writeln!(out, "{name} {value}")?;

@@ -1,5 +1,6 @@
-//! The proxy. A connection passes through `connection` and `tls`. Its bytes then go through `stream`, or its requests
-//! through `forward`, to a `backend`. All that a connection holds is charged to its account in the `budget`.
+//! The proxy. A connection is given to one of the `workers`, and passes through `connection` and `tls`. Its bytes then go
+//! through `stream`, or its requests through `forward`, to a `backend`. All that a connection holds is charged to its
+//! account in the `budget`.
 
 mod access_log;
 mod backend;
@@ -21,6 +22,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod workers;
 
 use std::{
     collections::HashMap,
@@ -34,12 +36,15 @@ use std::{
 };
 
 use parking_lot::RwLock;
-use tokio::{net::TcpListener, time::sleep};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
 
-pub use self::backend::is_allowed;
 use self::{
     access_log::AccessLog, backend::Backends, body::Spool, budget::Budget, refusals::Refusals, table::Table, tls::Keys,
 };
+pub use self::{backend::is_allowed, workers::Workers};
 use crate::config::{Changes, Update};
 
 /// The pause after `accept` has failed.
@@ -54,14 +59,15 @@ pub struct Proxy {
     log: AccessLog,
     pub refusals: Arc<Refusals>,
     is_draining: AtomicBool,
+    workers: Workers,
 }
 
 impl Proxy {
-    pub fn new(access_log: PathBuf) -> io::Result<Arc<Self>> {
-        Self::with_spool(access_log, Spool::default())
+    pub fn new(access_log: PathBuf, workers: Workers) -> io::Result<Arc<Self>> {
+        Self::with_spool(access_log, workers, Spool::default())
     }
 
-    fn with_spool(access_log: PathBuf, spool: Spool) -> io::Result<Arc<Self>> {
+    fn with_spool(access_log: PathBuf, workers: Workers, spool: Spool) -> io::Result<Arc<Self>> {
         let refusals = Arc::<Refusals>::default();
         let proxy = Arc::new(Self {
             table: RwLock::default(),
@@ -72,6 +78,7 @@ impl Proxy {
             log: AccessLog::new(access_log),
             refusals,
             is_draining: AtomicBool::new(false),
+            workers,
         });
         host::task::spawn(maintain(Arc::downgrade(&proxy)));
         Ok(proxy)
@@ -105,11 +112,16 @@ impl Proxy {
             match listener.accept().await {
                 Ok((stream, client)) => {
                     let Some(frontend) = self.table().frontend(port, &stream, client.ip()) else { continue };
+                    // The socket leaves this runtime, so that only its worker polls it.
+                    let Ok(stream) = stream.into_std() else { continue };
                     let account = self.budget.open();
-                    host::task::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
+                    let proxy = self.clone();
+                    let worker = self.workers.least_busy();
+                    worker.spawn(async move {
+                        connection::serve(proxy, TcpStream::from_std(stream)?, client, port, frontend, account).await
+                    });
                     if self.budget.is_tight() {
-                        // The runtime first runs the tasks that are ready, up to 61 of them, and polls the sockets.
-                        tokio::task::yield_now().await;
+                        worker.catch_up().await;
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -131,7 +143,7 @@ impl Proxy {
     }
 
     pub fn metrics(&self) -> metrics::Snapshot {
-        metrics::Snapshot::new(self.budget.usage(), self.log.lost_lines())
+        metrics::Snapshot::new(self.budget.usage(), self.log.lost_lines(), self.workers.tasks() as u64)
     }
 }
 

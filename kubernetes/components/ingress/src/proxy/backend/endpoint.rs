@@ -32,6 +32,7 @@ use crate::{
         connection::SEND_BUFFER,
         socket::BackendSocket,
         tls::Protocol,
+        workers::PerWorker,
     },
 };
 
@@ -49,7 +50,7 @@ pub struct Endpoint {
     dialer: Dialer,
     pool: Arc<Pool>,
     /// HTTP/2 connections. Each further reference to one is a stream on it.
-    shared: Mutex<Vec<Arc<Shared>>>,
+    shared: Mutex<PerWorker<Arc<Shared>>>,
     /// Held while an HTTP/2 connection is being opened.
     opening: tokio::sync::Mutex<()>,
     failed_at: Mutex<Option<Instant>>,
@@ -101,10 +102,10 @@ impl Endpoint {
 
     pub(super) fn close_idle_connections(&self) {
         self.pool.sweep();
-        let mut is_first = true;
-        self.shared
-            .lock()
-            .retain(|it| !it.sender.is_closed() && (std::mem::take(&mut is_first) || Arc::strong_count(it) > 1));
+        for list in self.shared.lock().all() {
+            let mut is_first = true;
+            list.retain(|it| !it.sender.is_closed() && (std::mem::take(&mut is_first) || Arc::strong_count(it) > 1));
+        }
     }
 
     pub async fn connect(&self, protocol: Protocol, limit: Option<Duration>) -> Result<BackendSocket, Failure> {
@@ -126,7 +127,7 @@ impl Endpoint {
             let sending = pin!(shared.sender.clone().try_send_request(request));
             let response = in_time(sending, &upload, timeouts).await?;
             if response.as_ref().is_err_and(|error| http2_error(error.error()).is_some_and(h2::Error::is_go_away)) {
-                self.shared.lock().retain(|other| !Arc::ptr_eq(other, &shared));
+                self.shared.lock().own().retain(|other| !Arc::ptr_eq(other, &shared));
             }
             (response, Lease { http1: None, _stream: Some(shared) })
         } else {
@@ -158,7 +159,7 @@ impl Endpoint {
         let has_room = |it: &&Arc<Shared>| {
             !it.sender.is_closed() && Arc::strong_count(it) <= it.max_streams.load(Relaxed).min(MAX_STREAMS)
         };
-        self.shared.lock().iter().find(has_room).cloned()
+        self.shared.lock().own().iter().find(has_room).cloned()
     }
 
     async fn connect_http2(&self, limit: Option<Duration>) -> Result<Arc<Shared>, Failure> {
@@ -186,7 +187,7 @@ impl Endpoint {
             max_streams.store(connection.current_max_send_streams(), Relaxed);
             Pin::new(&mut connection).poll(context)
         }));
-        self.shared.lock().push(shared.clone());
+        self.shared.lock().own().push(shared.clone());
         Ok(shared)
     }
 }

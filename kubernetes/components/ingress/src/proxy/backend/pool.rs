@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::{task::coop::unconstrained, time::Instant};
 
 use super::http1::Connection;
+use crate::proxy::workers::PerWorker;
 
 /// A connection is not used again after this time. It is below the 2 to 5 s after which common servers close theirs,
 /// since a POST that crosses such a close cannot be repeated.
@@ -21,7 +22,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Pool {
     /// The most recently used one is last.
-    idle: Mutex<Vec<Idle>>,
+    idle: Mutex<PerWorker<Idle>>,
     /// An idle connection wakes it when the backend closes it or sends data.
     sweeper: Waker,
 }
@@ -47,14 +48,14 @@ impl Pool {
     }
 
     pub fn take(&self) -> Option<Connection> {
-        let mut latest_first = std::iter::from_fn(|| self.idle.lock().pop());
+        let mut latest_first = std::iter::from_fn(|| self.idle.lock().own().pop());
         latest_first.find_map(|mut idle| idle.is_usable(Waker::noop()).then_some(idle.connection))
     }
 
     /// Keeps the connection for another request. If it is still busy with a body, it first gets a task for that.
     pub fn release(self: Arc<Self>, mut connection: Connection) {
         match connection.poll_reusable(&Context::from_waker(&self.sweeper)) {
-            Poll::Ready(true) => self.idle.lock().push(Idle { connection, since: Instant::now() }),
+            Poll::Ready(true) => self.idle.lock().own().push(Idle { connection, since: Instant::now() }),
             Poll::Ready(false) => {}
             Poll::Pending => {
                 host::task::spawn(async move {
@@ -67,7 +68,7 @@ impl Pool {
 
     /// Closes the connections that cannot be used again.
     pub fn sweep(&self) {
-        self.idle.lock().retain_mut(|idle| idle.is_usable(&self.sweeper));
+        self.idle.lock().all().for_each(|list| list.retain_mut(|idle| idle.is_usable(&self.sweeper)));
     }
 }
 

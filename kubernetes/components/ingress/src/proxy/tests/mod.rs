@@ -6,6 +6,7 @@ mod load;
 mod loops;
 mod streams;
 mod uploads;
+mod workers;
 
 use std::{convert::Infallible, net::SocketAddr};
 
@@ -113,9 +114,13 @@ impl Fixture {
     }
 
     async fn with_reserve(endpoints: &[SocketAddr], reserve_percent: u64) -> Self {
+        Self::with_workers(endpoints, reserve_percent, Workers::of_test()).await
+    }
+
+    async fn with_workers(endpoints: &[SocketAddr], reserve_percent: u64, workers: Workers) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let spool = Spool::new(directory.path().into(), reserve_percent);
-        let proxy = Proxy::with_spool(directory.path().join("access.log"), spool).unwrap();
+        let proxy = Proxy::with_spool(directory.path().join("access.log"), workers, spool).unwrap();
         let http = Self::open(&proxy, 80, Transport::Http).await;
         let https = Self::open(&proxy, 443, Transport::Tls).await;
         let fixture = Self { proxy, http, https, directory };

@@ -38,7 +38,7 @@ use crate::{
         fixture::{Cluster, decode},
         owners,
     },
-    proxy::Proxy,
+    proxy::{Proxy, Workers},
 };
 
 /// The user `ann` with the password `password`.
@@ -217,7 +217,7 @@ impl Running {
             let endpoints = Vec::from_iter((service != "none").then(|| services[&service]));
             plan.config.backends.insert(name.clone(), Backend { endpoints, ..Backend::default() });
         }
-        let proxy = Proxy::new("/nonexistent/access.log".into()).unwrap();
+        let proxy = Proxy::new("/nonexistent/access.log".into(), Workers::of_test()).unwrap();
         proxy.update(Update::complete(&plan.config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

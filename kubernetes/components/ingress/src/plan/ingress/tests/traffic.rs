@@ -153,7 +153,7 @@ async fn start_proxy(backend: SocketAddr, has_tls: bool) -> SocketAddr {
         let tls = has_tls.then(|| BackendTls { trust: Trust::Unverified, ..BackendTls::default() });
         plan.config.backends.insert(name.clone(), Backend { endpoints: vec![backend], tls, ..Backend::default() });
     }
-    let proxy = Proxy::new("/nonexistent/access.log".into()).unwrap();
+    let proxy = Proxy::new("/nonexistent/access.log".into(), Workers::of_test()).unwrap();
     proxy.update(Update::complete(&plan.config));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

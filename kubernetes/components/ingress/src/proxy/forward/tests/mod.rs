@@ -20,7 +20,10 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::{config::*, proxy::Proxy};
+use crate::{
+    config::*,
+    proxy::{Proxy, Workers},
+};
 
 /// A request as a backend has seen it, or a response as the client has.
 #[derive(Debug)]
@@ -104,7 +107,7 @@ impl Fixture {
     async fn new(routes: Vec<Route>) -> Self {
         let (first, web) = backend("web").await;
         let (second, other) = backend("other").await;
-        let proxy = Proxy::new("/nonexistent/access.log".into()).unwrap();
+        let proxy = Proxy::new("/nonexistent/access.log".into(), Workers::of_test()).unwrap();
         let mut config = Config::default();
         let mut addresses = HashMap::new();
         for (name, endpoints) in [("web", vec![first]), ("other", vec![second]), ("both", vec![first, second])] {
