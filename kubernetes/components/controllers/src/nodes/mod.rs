@@ -2,12 +2,13 @@
 //!
 //! | controller | where |
 //! |---|---|
-//! | node-lifecycle | `lifecycle.rs`, with `taints.rs`, `zones.rs` and `silence.rs` |
+//! | node-lifecycle | `lifecycle.rs`, with `heartbeats.rs`, `taints.rs`, `zones.rs` and `silence.rs` |
 //! | taint-eviction | `taint_eviction.rs`, with `replaceable.rs` |
 //! | node-ipam | `ipam.rs` |
 //! | pod-garbage-collector | `pod_gc.rs` |
 //! | ttl | `ttl.rs` |
 
+mod heartbeats;
 mod ipam;
 mod lifecycle;
 mod options;
@@ -21,7 +22,7 @@ mod zones;
 
 use api_client::Patch;
 use api_types::{
-    Json,
+    BuiltIn, Json,
     core::{Node, NodeConditionType, Pod, PodCondition, PodConditionType, PodStatus},
     meta::ConditionStatus,
 };
@@ -62,6 +63,12 @@ pub fn disruption_target(reason: &str, message: &str, now: OffsetDateTime) -> Po
         last_transition_time: Some(now.into()),
         ..PodCondition::default()
     }
+}
+
+/// The patch conflicts if the kubelet has reported since `object` was cached.
+fn patch_conditions<K: BuiltIn>(object: &K, conditions: &dyn Json) -> Write {
+    let patch = Patch::Strategic(json!({"status": {"conditions": conditions.to_json()}}));
+    Write::patch_status(object, patch.with_resource_version(object.resource_version()))
 }
 
 /// Merges the fields that are set in `changes` into the pod's status.

@@ -28,8 +28,8 @@ use crate::runner::View;
 
 /// The Node has this condition only while the servers agree.
 pub const MACHINE_LOST: &str = "MachineLost";
-const VOTES: &str = "rudder.io/silent-machines";
-const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+pub const VOTES: &str = "rudder.io/silent-machines";
+pub const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Only workers have it. Some get the servers' label too, for the node selector of a chart.
 const WORKER_ANNOTATION: &str = "rudder.io/version";
 /// With more silent machines a server casts no vote at all. The brake on evictions would not count the others.
@@ -58,6 +58,7 @@ fn votes_of(node: &Node) -> Votes {
     text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
+#[inline(never)]
 fn by_vote(node: &Node) -> Vec<Str> {
     votes_of(node).into_keys().map(Str::from).collect()
 }
@@ -76,6 +77,11 @@ pub fn accused(delta: &Delta<Node>) -> Vec<Key> {
     } else {
         old.into_keys().chain(new.into_keys()).map(|name| Key::new("", name)).collect()
     }
+}
+
+/// Whether any server votes against the node, for whichever heartbeat.
+pub fn has_votes_against(node: &Node, view: &View) -> bool {
+    view.count_by_index(by_vote, node.name()) > 0
 }
 
 /// The Ready servers whose vote names the node's present heartbeat.

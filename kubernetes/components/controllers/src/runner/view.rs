@@ -75,7 +75,8 @@ impl View {
         self.cached::<K>(&key.namespace, &key.name).is_some_and(|object| object.is_unreadable())
     }
 
-    fn cached<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+    /// Like [`View::get`], but an object that cannot be decoded does not discard the plan. The caller must check.
+    pub(crate) fn cached<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         match &self.source {
             Source::Informers(informers) => typed(informers).get(namespace, name),
             #[cfg(test)]
