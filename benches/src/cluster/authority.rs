@@ -1,6 +1,6 @@
 //! The cluster's certificate authority, which gives each client its identity.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, net::Ipv4Addr, path::Path, sync::Arc};
 
 use anyhow::Context as _;
 use rcgen::{
@@ -11,6 +11,9 @@ use rustls::{
     client::Resumption,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
+use serde_json::json;
+
+use super::client::PORT;
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -54,6 +57,30 @@ impl Authority {
         params.distinguished_name = subject(user, group);
         params.serial_number = Some(SerialNumber::from(rand::random::<u64>()));
         Ok(params.signed_by(&self.key, &self.issuer)?)
+    }
+
+    /// Writes `NAME.conf` and its certificate and key. The authority must be in `data/pki` below `dir`.
+    pub fn write_kubeconfig(
+        &self,
+        dir: &Path,
+        name: &str,
+        (user, group): (&str, Option<&str>),
+        server: Ipv4Addr,
+    ) -> anyhow::Result<()> {
+        let [certificate, key] = ["crt", "key"].map(|ending| format!("{name}.{ending}"));
+        fs::write(dir.join(&certificate), self.issue(user, group, &[])?.pem())?;
+        fs::write(dir.join(&key), self.key.serialize_pem())?;
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
+            "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": name}}],
+            "clusters": [{"name": "bench", "cluster": {
+                "server": format!("https://{server}:{PORT}"),
+                "tls-server-name": "localhost",
+                "certificate-authority": "data/pki/ca.crt",
+            }}],
+            "users": [{"name": name, "user": {"client-certificate": certificate, "client-key": key}}],
+        });
+        Ok(fs::write(dir.join(format!("{name}.conf")), config.to_string())?)
     }
 
     pub fn client(&self, user: &str, group: &str) -> anyhow::Result<Arc<ClientConfig>> {

@@ -10,7 +10,6 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use launch::Process;
-use serde_json::json;
 use test_machine::ADDRESS;
 
 use super::{
@@ -162,9 +161,14 @@ impl ControlPlane {
         Ok(ControlPlane::local(programs))
     }
 
+    /// The first server's working directory.
+    pub fn dir(&self) -> &Path {
+        &self.programs[0].dir
+    }
+
     /// Where the authority is. Rudder has written it by the time it listens.
     pub fn pki(&self) -> PathBuf {
-        self.programs[0].dir.join("data/pki")
+        self.dir().join("data/pki")
     }
 
     /// Starts the programs that do, or those that do not, need a ready API server.
@@ -227,18 +231,7 @@ fn write_credentials(dir: &Path) -> anyhow::Result<()> {
     fs::write(dir.join("accounts.key"), accounts.serialize_pem())?;
     fs::write(dir.join("accounts.pub"), accounts.public_key_pem())?;
     for name in ["kube-controller-manager", "kube-scheduler"] {
-        fs::write(dir.join(format!("{name}.crt")), authority.issue(&format!("system:{name}"), None, &[])?.pem())?;
-        let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
-            "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": name}}],
-            "clusters": [{"name": "bench", "cluster": {
-                "server": format!("https://127.0.0.1:{PORT}"),
-                "tls-server-name": "localhost",
-                "certificate-authority": "data/pki/ca.crt",
-            }}],
-            "users": [{"name": name, "user": {"client-certificate": format!("{name}.crt"), "client-key": "key.pem"}}],
-        });
-        fs::write(dir.join(format!("{name}.conf")), config.to_string())?;
+        authority.write_kubeconfig(dir, name, (&format!("system:{name}"), None), Ipv4Addr::LOCALHOST)?;
     }
     Ok(())
 }

@@ -102,8 +102,9 @@ impl<'a> Object<'a> {
         is_ready(field(self.0, &[3]), 4)
     }
 
-    pub fn node_has_taints(self) -> bool {
-        !field(self.0, &[2, 5]).is_empty()
+    /// Whether pods can be scheduled to the node: it is ready, and has a pod range and no taint.
+    pub fn node_is_usable(self) -> bool {
+        self.node_is_ready() && !self.node_pod_range().is_empty() && field(self.0, &[2, 5]).is_empty()
     }
 
     pub fn node_pod_range(self) -> &'a str {

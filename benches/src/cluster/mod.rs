@@ -5,6 +5,7 @@
 //! | [`systems`] | the run of each system, and the report |
 //! | [`scenario`] | fill, churn, restart, idle watches, overload and leak; the production load |
 //! | [`kubelet`], [`workload`], [`template`] | a simulated node; the objects that fill the cluster |
+//! | [`kwok`] | nodes that kwok simulates instead |
 //! | [`ledger`], [`slo`] | what became of pods and nodes; latencies and their objectives |
 //! | [`reflector`], [`client`], [`message`], [`metrics`] | an API client that behaves like client-go |
 //! | [`control_plane`], [`authority`] | the servers and their keys |
@@ -17,6 +18,7 @@ mod authority;
 mod client;
 mod control_plane;
 mod kubelet;
+mod kwok;
 mod ledger;
 mod message;
 mod metrics;
@@ -30,7 +32,14 @@ mod template;
 mod turns;
 mod workload;
 
-use std::{cell::RefCell, net::Ipv4Addr, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    fs,
+    net::Ipv4Addr,
+    path::PathBuf,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
@@ -74,6 +83,9 @@ pub struct Options {
     /// The nodes send no Events, and do not watch Services and EndpointSlices.
     #[arg(long)]
     quiet_nodes: bool,
+    /// A directory with the program `kwok` and its `stage-fast.yaml`. kwok then simulates the nodes.
+    #[arg(long, value_parser = kwok_directory, conflicts_with_all = ["quiet_nodes", "no_watch_list", "servers"])]
+    kwok: Option<PathBuf>,
     /// What the clients create in overload.
     #[arg(long, default_value = "pods")]
     offer: Offer,
@@ -108,6 +120,14 @@ fn period(text: &str) -> Result<Duration, String> {
     Some(seconds(text)?).filter(|period| range.contains(period)).ok_or("1 to 86400 seconds are possible".into())
 }
 
+fn kwok_directory(text: &str) -> Result<PathBuf, String> {
+    let directory = fs::canonicalize(text).map_err(|error| error.to_string())?;
+    match kwok::FILES.iter().find(|name| !directory.join(name).is_file()) {
+        Some(name) => Err(format!("it has no file {name}")),
+        None => Ok(directory),
+    }
+}
+
 /// What the simulated nodes and the scenarios share.
 struct Load {
     authority: authority::Authority,
@@ -127,6 +147,18 @@ impl Load {
         self.servers.advance();
         Ok(Rc::new(Client::new(self.authority.client(user, group)?, servers, user_agent, self.recorder.clone())))
     }
+
+    fn pod_is_bound(&self, pod: Rc<str>) {
+        if let Some(ticket) = self.ledger.borrow_mut().pod_is_bound(pod) {
+            self.recorder.end(ticket, true, Instant::now());
+        }
+    }
+
+    fn pod_has_started(&self, pod: Rc<str>) {
+        if let Some(ticket) = self.ledger.borrow_mut().pod_has_started(pod) {
+            self.recorder.end(ticket, true, Instant::now());
+        }
+    }
 }
 
 /// Must be called while the process has one thread.
@@ -134,7 +166,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let plan = plan(options)?;
     options.systems.run(&plan, async |cluster: &Cluster| {
         if plan.size.pods > 0 {
-            cluster.fill(options.rest).await?;
+            cluster.fill(options.rest, options.kwok.as_deref()).await?;
         }
         for scenario in &options.scenarios {
             match scenario {
@@ -156,6 +188,8 @@ fn plan(options: &Options) -> anyhow::Result<Plan> {
     ensure!(pods > 0 || !needs_pods, "--scenarios: churn, restart, overload and leak need pods");
     let is_overload_last = !options.scenarios.iter().rev().skip(1).any(|scenario| *scenario == Scenario::Overload);
     ensure!(is_overload_last, "--scenarios: overload must be the last, because its pods go on starting");
+    let has_overload = options.scenarios.contains(&Scenario::Overload);
+    ensure!(options.kwok.is_none() || !has_overload, "--scenarios: overload measures requests that kwok would make");
     let has_leak = options.scenarios.contains(&Scenario::Leak);
     if has_leak {
         let lives = options.lives;
@@ -164,6 +198,7 @@ fn plan(options: &Options) -> anyhow::Result<Plan> {
     }
     let objects = if size.has_small_objects { "small pods" } else { "pods of production size" };
     let quiet = if options.quiet_nodes { " quiet" } else { "" };
+    let by_kwok = if options.kwok.is_some() { " of kwok" } else { "" };
     Ok(Plan {
         settings: if has_leak { leak::SETTINGS } else { Settings::default() },
         size,
@@ -172,7 +207,7 @@ fn plan(options: &Options) -> anyhow::Result<Plan> {
         timeout: if has_leak { DAY } else { TIMEOUT },
         title: "Cluster",
         load: format!(
-            "{nodes}{quiet} nodes, {pods} {objects}, {deployments} Deployments, {services} Services, \
+            "{nodes}{quiet} nodes{by_kwok}, {pods} {objects}, {deployments} Deployments, {services} Services, \
              {namespaces} namespaces"
         ),
     })

@@ -11,6 +11,8 @@ pub enum Slo {
     Write,
     Get,
     List,
+    /// The control plane's part of a pod start, which must fit into the same limit.
+    PodBinding,
     PodStart,
 }
 
@@ -19,7 +21,7 @@ impl Slo {
         Duration::from_secs(match self {
             Slo::Write | Slo::Get => 1,
             Slo::List => 30,
-            Slo::PodStart => 5,
+            Slo::PodBinding | Slo::PodStart => 5,
         })
     }
 }

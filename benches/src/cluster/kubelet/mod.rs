@@ -59,16 +59,25 @@ pub struct Kubelet {
     events: Option<events::Events>,
 }
 
+/// A node's name and address. A server that calls that address is refused at once.
+fn identity(number: u32) -> (String, Ipv4Addr) {
+    (format!("node-{number}"), Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + number))
+}
+
+pub fn new_node(number: u32) -> serde_json::Value {
+    let (name, address) = identity(number);
+    status::node(&name, number, address)
+}
+
 impl Kubelet {
     /// Registers a node, which then runs for as long as the runtime.
     pub async fn start(load: Rc<Load>, number: u32) -> anyhow::Result<()> {
-        let name = format!("node-{number}");
+        let (name, address) = identity(number);
         let client = load.client(&format!("system:node:{name}"), "system:nodes", "kubelet/v1.37.3")?;
         let kubelet = Rc::new(Kubelet {
             events: (!load.has_quiet_nodes).then(|| events::Events::start(client.clone(), &name)),
             name,
-            // A server that calls a node is refused at once.
-            address: Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + number),
+            address,
             client,
             load,
             pod_range: Cell::new(Ipv4Addr::UNSPECIFIED),
@@ -76,7 +85,7 @@ impl Kubelet {
             pods: RefCell::default(),
             status_writer: Mutex::default(),
         });
-        let node = Verb::json(Method::POST, status::node(&kubelet.name, number, kubelet.address));
+        let node = Verb::json(Method::POST, new_node(number));
         let node = kubelet.client.call(REGISTER, node, "/api/v1/nodes").await.context("register a node")?;
         let uid = Object::unwrap(&node).context("a Node is not in protobuf")?.uid();
         let lease = message::new_lease_metadata(&kubelet.name, uid);
@@ -110,10 +119,8 @@ impl Kubelet {
         let range = node.node_pod_range().split_once('/').and_then(|(address, _)| address.parse().ok());
         self.pod_range.set(range.unwrap_or(Ipv4Addr::UNSPECIFIED));
         self.is_ready.set(node.node_is_ready());
-        let is_usable = range.is_some() && node.node_is_ready() && !node.node_has_taints();
-        let mut ledger = self.load.ledger.borrow_mut();
-        ledger.usable_nodes = ledger.usable_nodes + usize::from(is_usable) - usize::from(was_usable);
-        ledger.lost_nodes += usize::from(was_usable && !is_usable);
+        let is_usable = node.node_is_usable();
+        self.load.ledger.borrow_mut().node_changes(was_usable, is_usable);
         is_usable
     }
 

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     net::Ipv4Addr,
     rc::{Rc, Weak},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use host::backoff::Backoff;
@@ -121,9 +121,7 @@ impl Kubelet {
                 State::Terminating
             }
             (State::Starting, true) => {
-                if let Some(ticket) = self.load.ledger.borrow_mut().pod_has_started(pod.path.clone()) {
-                    self.load.recorder.end(ticket, true, Instant::now());
-                }
+                self.load.pod_has_started(pod.path.clone());
                 State::Ready
             }
             (State::Ready, false) => {
@@ -137,7 +135,7 @@ impl Kubelet {
     }
 
     fn admit(self: &Rc<Self>, pods: &mut Pods, path: Rc<str>, object: Object<'_>) -> Tracked {
-        self.load.ledger.borrow_mut().pod_is_bound(path.clone());
+        self.load.pod_is_bound(path.clone());
         let namespace = format!("/api/v1/namespaces/{}", object.namespace());
         let watch = |(resource, name)| self.watch_object(pods, format!("{namespace}/{resource}"), name);
         let volumes = object.pod_volume_objects().into_iter().map(watch).collect();

@@ -3,6 +3,7 @@
 use std::{
     cell::Cell,
     collections::HashMap,
+    path::Path,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -13,19 +14,24 @@ use tokio::time::sleep;
 use super::{CONCURRENCY, Cluster, until};
 use crate::cluster::{
     kubelet::{Kubelet, pod_path},
+    kwok::{self, Kwok},
     ledger::Ledger,
     message::Object,
     reflector::Event,
     workload::{self, NAMESPACE_PREFIX},
 };
 
+/// The servers hold back new pods only while real nodes lag, so with kwok the fill keeps at most this many unstarted.
+const KWOK_UNSTARTED_MAX: usize = 3000;
+
 impl Cluster {
-    /// Afterwards it measures the cluster at rest for `rest`.
-    pub async fn fill(&self, rest: Duration) -> anyhow::Result<()> {
+    /// Afterwards it measures the cluster at rest for `rest`. `kwok` is the directory of that program, if it is to
+    /// simulate the nodes.
+    pub async fn fill(&self, rest: Duration, kwok: Option<&Path>) -> anyhow::Result<()> {
         // A node's proxy shares the connection and the identity of its kubelet.
         self.create([workload::grant("system:node-proxier", "system:nodes")].into_iter()).await?;
         self.create_namespaces().await?;
-        self.start_nodes().await?;
+        self.start_nodes(kwok).await?;
         let start = self.stopwatch()?;
         self.create(self.size.volume_objects().chain((0..self.size.services).map(|n| self.size.service(n)))).await?;
         self.figure("fill: CPU for Services, ConfigMaps and Secrets, s", self.spent(&start)?.cpu());
@@ -36,6 +42,7 @@ impl Cluster {
         sleep(rest).await;
         let spent = self.spent(&start)?;
         self.figure("fill: CPU at rest, % of a core", spent.cpu_percent());
+        self.figure("fill: CPU of the load at rest, % of a core", spent.own / spent.wall * 100.0);
         self.server_figures("fill, at rest", &spent).await?;
         self.memory_figures("fill")?;
         self.figure("fill: open watches", self.load.reflectors.open_watches() as f64);
@@ -54,10 +61,15 @@ impl Cluster {
         Ok(())
     }
 
-    async fn start_nodes(&self) -> anyhow::Result<()> {
+    async fn start_nodes(&self, kwok: Option<&Path>) -> anyhow::Result<()> {
         let start = self.stopwatch()?;
-        let numbers = stream::iter(0..self.size.nodes).map(Ok);
-        numbers.try_for_each_concurrent(CONCURRENCY, |number| Kubelet::start(self.load.clone(), number)).await?;
+        if let Some(programs) = kwok {
+            self.kwok.replace(Some(Kwok::start(programs, self.servers.borrow().dir(), &self.load, self.admin())?));
+            self.create((0..self.size.nodes).map(kwok::node)).await?;
+        } else {
+            let numbers = stream::iter(0..self.size.nodes).map(Ok);
+            numbers.try_for_each_concurrent(CONCURRENCY, |number| Kubelet::start(self.load.clone(), number)).await?;
+        }
         until(|| self.load.ledger.borrow().usable_nodes == self.size.nodes as usize).await;
         let spent = self.spent(&start)?;
         self.figure("fill: until all nodes are ready, s", spent.wall);
@@ -85,7 +97,12 @@ impl Cluster {
             rate("running", |ledger| ledger.started).await;
             Ok(())
         };
-        tokio::try_join!(self.create((0..self.size.deployments).map(|number| self.size.deployment(number))), rates)?;
+        let deployments = stream::iter(0..self.size.deployments).then(async |number| {
+            let offered = number as usize * (pods / self.size.deployments as usize);
+            until(|| !self.has_kwok() || offered <= self.started() + KWOK_UNSTARTED_MAX).await;
+            self.size.deployment(number)
+        });
+        tokio::try_join!(self.create_each(deployments), rates)?;
 
         self.until_sum("/apis/apps/v1/deployments", |object| object.deployment_ready_replicas(), pods).await;
         let slices = "/apis/discovery.k8s.io/v1/endpointslices";

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
 use tokio::{net::TcpStream, time::sleep};
 
@@ -25,6 +25,7 @@ use super::{
     authority::Authority,
     client::{Client, PORT, Verb},
     control_plane::ControlPlane,
+    kwok::Kwok,
     reflector::Reflectors,
     slo::{Operation, Slo},
     turns::Turns,
@@ -46,6 +47,7 @@ pub type Figures = Vec<(String, f64)>;
 pub struct Cluster {
     servers: RefCell<ControlPlane>,
     load: Rc<Load>,
+    kwok: RefCell<Option<Kwok>>,
     /// An administrator for each server, in the servers' order. None of them moves to another.
     admins: Turns<Rc<Client>>,
     size: Size,
@@ -113,7 +115,14 @@ impl Cluster {
         let admin =
             |server| Rc::new(Client::new(tls.clone(), Turns::new(vec![server]), "bench", load.recorder.clone()));
         let admins = Turns::new(servers.addresses.iter().copied().map(admin).collect());
-        Ok(Cluster { servers: servers.into(), load, admins, size, figures: RefCell::default() })
+        Ok(Cluster {
+            servers: servers.into(),
+            load,
+            kwok: RefCell::default(),
+            admins,
+            size,
+            figures: RefCell::default(),
+        })
     }
 
     /// Waits until the API servers are ready, and starts the programs that need them. New servers join one by one.
@@ -134,12 +143,22 @@ impl Cluster {
         self.load.ledger.borrow().started
     }
 
+    fn has_kwok(&self) -> bool {
+        self.kwok.borrow().is_some()
+    }
+
+    /// The CPU time of this process and of kwok.
+    fn load_cpu_time(&self) -> anyhow::Result<Duration> {
+        Ok(node::own_cpu_time() + node::cpu_time(self.kwok.borrow().as_ref().map(Kwok::pid).as_slice())?)
+    }
+
     /// Reports progress, and returns when a server has ended.
     pub async fn monitor(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
             sleep(PROGRESS_INTERVAL).await;
             self.servers.borrow_mut().check_running()?;
+            self.kwok.borrow_mut().as_mut().map_or(Ok(()), Kwok::check_running)?;
             let pids = self.servers.borrow().pids();
             let ledger = self.load.ledger.borrow();
             eprintln!(
@@ -155,7 +174,7 @@ impl Cluster {
                 mib(node::memory(&pids)?.rss_bytes),
                 node::cpu_time(&pids)?.as_secs_f64(),
                 mib(node::memory(&[std::process::id()])?.rss_bytes),
-                node::own_cpu_time().as_secs_f64(),
+                self.load_cpu_time()?.as_secs_f64(),
             );
             self.print_errors();
         }
@@ -174,7 +193,7 @@ impl Cluster {
     }
 
     fn stopwatch(&self) -> anyhow::Result<Stopwatch> {
-        Ok(Stopwatch { wall: Instant::now(), servers: self.servers.borrow().cpu_times()?, own: node::own_cpu_time() })
+        Ok(Stopwatch { wall: Instant::now(), servers: self.servers.borrow().cpu_times()?, own: self.load_cpu_time()? })
     }
 
     fn spent(&self, start: &Stopwatch) -> anyhow::Result<Spent> {
@@ -202,10 +221,14 @@ impl Cluster {
     }
 
     async fn create(&self, objects: impl Iterator<Item = Creation>) -> anyhow::Result<()> {
+        self.create_each(stream::iter(objects)).await
+    }
+
+    async fn create_each(&self, objects: impl Stream<Item = Creation>) -> anyhow::Result<()> {
         let create = async |(path, object): Creation| {
             let created = self.admin().call(CREATE, Verb::json(Method::POST, object), &path).await;
             created.map(drop).with_context(|| format!("create in {path}"))
         };
-        stream::iter(objects).map(Ok).try_for_each_concurrent(CONCURRENCY, create).await
+        objects.map(Ok).try_for_each_concurrent(CONCURRENCY, create).await
     }
 }

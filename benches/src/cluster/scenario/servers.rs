@@ -19,12 +19,12 @@ const ROLES: [(&str, &str); 3] = [
 
 /// The metrics of a Rudder server and of its store.
 pub async fn scrape(server: &Client) -> anyhow::Result<Metrics> {
-    let mut text = String::new();
-    for path in ["/metrics", "/metrics/etcd"] {
-        let page = server.call(SCRAPE, Verb::GET.accept("text/plain"), path).await.context(path)?;
-        text += &String::from_utf8_lossy(&page);
-    }
-    Ok(Metrics(text))
+    Ok(Metrics(page(server, "/metrics").await?.0 + &page(server, "/metrics/etcd").await?.0))
+}
+
+pub async fn page(server: &Client, path: &'static str) -> anyhow::Result<Metrics> {
+    let text = server.call(SCRAPE, Verb::GET.accept("text/plain"), path).await.context(path)?;
+    Ok(Metrics(String::from_utf8_lossy(&text).into_owned()))
 }
 
 fn roles(metrics: &Metrics) -> String {

@@ -18,15 +18,11 @@ use tokio::{
 
 pub use self::level::LIVES_MIN;
 use self::level::Trend;
-use super::{
-    Cluster,
-    churn::{DELETE, POD_START},
-    servers::scrape,
-    until,
-};
+use super::{Cluster, churn::DELETE, servers::scrape, until};
 use crate::cluster::{
     client::{Client, Verb},
     control_plane::Settings,
+    ledger::Replacement,
     message::Object,
     metrics::Metrics,
     slo::{Operation, Slo},
@@ -127,8 +123,8 @@ impl Cluster {
         let before = self.started();
         for deleted in 0..count {
             until(|| before + deleted < self.started() + window).await;
-            let ticket = self.load.recorder.begin(POD_START, Instant::now());
-            let pod = self.load.ledger.borrow_mut().doom(ticket).context("no pod is running")?;
+            let replacement = Replacement::begin(&self.load.recorder, Instant::now());
+            let pod = self.load.ledger.borrow_mut().doom(replacement).context("no pod is running")?;
             spawn_local(delete(self.admin().clone(), pod));
         }
         until(|| self.started() >= before + count).await;
