@@ -47,6 +47,8 @@ pub struct TooFewFiles {
 
 /// Open files that clients' connections leave at least, as in etcd (`reservedInternalFDNum`).
 const RESERVED_FILES: u64 = 150;
+/// The store opens many files where it is large, so a quarter is left, up to what it may have open.
+const STORE_FILES_MAX: u64 = 4096;
 
 /// How many connections of clients the process's limit of open files allows. The limit is raised to what the process may
 /// have, as programs in Go do at their start.
@@ -63,7 +65,7 @@ pub fn connections_max() -> Result<usize, TooFewFiles> {
 }
 
 fn connections_within(limit: u64) -> Option<u64> {
-    let reserved = RESERVED_FILES.max(storage::reserved_files(limit));
+    let reserved = RESERVED_FILES.max((limit / 4).min(STORE_FILES_MAX));
     limit.checked_sub(reserved).filter(|left| *left > 0)
 }
 

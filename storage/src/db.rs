@@ -18,7 +18,7 @@ use crate::{
     error::StorageError,
     host, keys, planted,
     record::{self, EventRecord},
-    room::{self, free_bytes},
+    room::free_bytes,
     sizes::{Sizes, VersionSize, VersionsSize},
     table,
 };
@@ -53,11 +53,7 @@ const REWRITTEN_BYTES: usize = 256 << 20;
 const LEFT_FREE_BYTES: u64 = 64 << 20;
 /// RocksDB takes memory for writes in such pieces, and counts them whole in the size that the quota is held against.
 const ARENA_BLOCK_BYTES: usize = 64 << 10;
-/// A version of this size gets a blob file of its own. For a smaller one, that file's creation and sync would cost more
-/// than its merges.
-const BLOB_BYTES_MIN: u64 = 256 << 10;
-/// A verification reads each file once, beside the open store.
-const VERIFY_OPEN_FILES: i32 = 32;
+const OPEN_FILES_MAX: i32 = 4096;
 const VERIFY_CACHE_BYTES: usize = 8 << 20;
 /// How far a cursor steps before it seeks instead.
 pub(crate) const STEPS_MAX: usize = 8;
@@ -106,7 +102,7 @@ impl Db {
         options.set_atomic_flush(!planted!(FamiliesFlushedApart));
         options.set_paranoid_checks(true);
         options.set_max_background_jobs(2);
-        options.set_max_open_files(room::cached_files_max());
+        options.set_max_open_files(OPEN_FILES_MAX);
         options.set_bytes_per_sync(1 << 20);
         options.set_max_log_file_size(INFO_LOG_BYTES);
         options.set_keep_log_file_num(2);
@@ -138,7 +134,7 @@ impl Db {
     pub fn verify(path: &Path, goes_on: &dyn Fn() -> bool) -> Result<(), StorageError> {
         let error = |error| StorageError::rocksdb(path, error);
         let mut options = Options::default();
-        options.set_max_open_files(VERIFY_OPEN_FILES);
+        options.set_max_open_files(OPEN_FILES_MAX);
         options.set_max_file_opening_threads(1);
         let cache = Cache::new_lru_cache(VERIFY_CACHE_BYTES);
         // With the store's own options, so that the indexes and filters are read as a start reads them.
@@ -533,15 +529,6 @@ fn family_options(name: &str, cache: &Cache) -> Result<Options, rocksdb::Error> 
     options.set_write_buffer_size(if large { WRITE_BUFFER_BYTES } else { 4 << 20 });
     options.set_arena_block_size(ARENA_BLOCK_BYTES);
     options.set_max_write_buffer_number(3);
-    if name == DATA {
-        // Merges then move a reference in place of a large version. A file with one version is deleted with its
-        // reference, so RocksDB's garbage collection, which copies the living versions again and again, stays off.
-        options.set_enable_blob_files(true);
-        options.set_min_blob_size(BLOB_BYTES_MIN);
-        options.set_blob_file_size(0);
-        options.set_blob_compression_type(DBCompressionType::Lz4);
-        options.set_blob_cache(cache);
-    }
     match large {
         true => {
             options.set_level_zero_file_num_compaction_trigger(TABLES_TO_MERGE);

@@ -29,7 +29,7 @@ impl StorageError {
         StorageError::Damaged { path: path.into(), detail: detail.into() }
     }
 
-    /// RocksDB names the file and the offset in its text, except for a checksum in a blob file.
+    /// RocksDB names the file and the offset in its text.
     pub(crate) fn rocksdb(path: &Path, error: rocksdb::Error) -> Self {
         let (path, detail) = (path.into(), error.to_string());
         match error.kind() {

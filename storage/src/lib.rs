@@ -73,7 +73,7 @@ pub use lease::LeaseInfo;
 pub use load::{Compaction, Loader, Settled, settle};
 pub use range::is_plain;
 pub use record::Kind;
-pub use room::{free_bytes, reserved_files};
+pub use room::free_bytes;
 pub use sizes::VersionsSize;
 pub use snapshot::{Checkpoint, verify_checkpoint};
 pub use stats::{Engine, Stats, Work, name_of};

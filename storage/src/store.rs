@@ -56,8 +56,7 @@ pub(crate) const FIRST_REVISION: i64 = 1;
 const SETTLED_IN_PLACE_MAX: usize = 512;
 
 /// RocksDB's names for sizes.
-const TABLES_BYTES: &str = "rocksdb.total-sst-files-size";
-const BLOBS_BYTES: &str = "rocksdb.live-blob-file-size";
+const FILES_BYTES: &str = "rocksdb.total-sst-files-size";
 const MEMORY_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
 
 /// What [`Size::in_use`] counts for an empty store, and for each version and lease beside its content. Both are a little
@@ -315,7 +314,7 @@ impl Store {
     /// [`Size::on_disk`] alone.
     pub fn size_on_disk(&self) -> Result<i64, StorageError> {
         let db = &self.inner.view().db;
-        Ok((db.property(TABLES_BYTES)? + db.property(BLOBS_BYTES)? + db.property(MEMORY_BYTES)?) as i64)
+        Ok((db.property(FILES_BYTES)? + db.property(MEMORY_BYTES)?) as i64)
     }
 
     /// Makes all that has been applied durable; returns the applied index that is durable now. The log may be purged
