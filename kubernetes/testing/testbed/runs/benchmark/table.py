@@ -15,10 +15,11 @@ HEADER = """\
 |---|---|---|---|---:|---:|---:|---:|---:|---:|"""
 
 
-def quotient(dividend: float, divisor: float) -> float:
-    if divisor == 0:
-        return math.inf if dividend else 1
-    return dividend / divisor
+def quotient(dividend: float, divisor: float) -> float | None:
+    """A cost of 0 was lost in the scatter of the CPU at rest, and must not look like a good result."""
+    if dividend == 0:
+        return None
+    return dividend / divisor if divisor else math.inf
 
 
 def number(value: float) -> str:
@@ -31,7 +32,7 @@ def number(value: float) -> str:
 def marked(value: float | None, limit: float) -> str:
     if value is None:
         return ""
-    text = f"{value:.2f}" if 0.1 <= value < 10 else number(float(f"{value:.2g}"))
+    text = f"{value:.2g}" if value < 0.1 else f"{value:.2f}" if value < 10 else number(value)
     return f"**{text}**" if value > limit else text
 
 

@@ -19,19 +19,19 @@ def features(text: str) -> list[str]:
 class Cells(unittest.TestCase):
     def test_a_row_has_both_sides_both_ratios_and_the_growth(self) -> None:
         cells = row("get", LINEAR, [2, 1234.5], [8, 1000]).cells()
-        self.assertEqual(cells[4:], ["2.00; 1,234", "etcd: 8.00; 1,000", "0.25", "**1.23**", "**620**", "10"])
+        self.assertEqual(cells[4:], ["2.00; 1,234", "etcd: 8.00; 1,000", "0.25", "**1.23**", "**617**", "10"])
 
     def test_a_feature_without_a_peer_has_no_ratio(self) -> None:
         self.assertEqual(row("why", LEVEL, [0.05, 0.055]).cells()[4:], ["0.0500; 0.0550", "", "", "", "1.10", "1"])
 
     def test_a_feature_with_one_size_has_no_growth(self) -> None:
-        self.assertEqual(row("proxy", None, [3], [100]).cells()[4:], ["3.00", "etcd: 100", "0.0300", "", "", ""])
+        self.assertEqual(row("proxy", None, [3], [100]).cells()[4:], ["3.00", "etcd: 100", "0.03", "", "", ""])
 
     def test_a_missing_figure_is_named(self) -> None:
         self.assertEqual(row("get", LEVEL, [1, 1], [2]).cells()[5:8], ["etcd: 2.00; **missing**", "0.50", ""])
 
-    def test_a_cost_beside_none_is_infinitely_worse(self) -> None:
-        self.assertEqual(row("get", LEVEL, [0, 1], [0, 0]).cells()[6:9], ["1.00", "**∞**", "**∞**"])
+    def test_a_cost_that_was_too_small_to_measure_gives_no_good_ratio(self) -> None:
+        self.assertEqual(row("get", LEVEL, [0, 1], [5, 0]).cells()[6:9], ["", "**∞**", "**∞**"])
 
 
 class Tables(unittest.TestCase):
