@@ -72,8 +72,10 @@ def requests() -> None:
 def go_client() -> None:
     program = Path("go").resolve()
     run("go", "build", "-C", ROOT / "benches/clients/go", "-o", program)
+    # On slow cores, the puts need this long to write every key that the gets read.
+    times = ["--rounds=1", "--duration=7"]
     for scale in SCALES:
-        output = pintle_bench("clients", *stores(), "--programs", program, "--clients", 100 * scale, "--rounds=1")
+        output = pintle_bench("clients", *stores(), *times, "--programs", program, "--clients", 100 * scale)
         for operation in "put", "get":
             row = next(line for line in output.splitlines() if line.startswith(f"| go | {operation} |"))
             our_rate, peers_rate, _, our_cpu, peers_cpu = map(float, row.split("|")[3:8])
