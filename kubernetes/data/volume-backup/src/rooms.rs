@@ -82,9 +82,11 @@ impl Cluster {
         let mut candidates = Vec::new();
         let mut lacks = Vec::new();
         for (name, node) in self.nodes.iter().filter(|(name, _)| ![beside, avoid].contains(&Some(name.as_str()))) {
-            let checked = self.check_room(name, need.root, need.image.is_replicated, need.image.bytes);
-            let excluded = || Lack::Known("the class's allowedTopologies exclude it".into());
-            match checked.and_then(|room| allows(need.class, node).then_some(room).ok_or_else(excluded)) {
+            if !allows(need.class, node) {
+                lacks.push((name, Lack::Known("the class's allowedTopologies exclude it".into())));
+                continue;
+            }
+            match self.check_room(name, need.root, need.image.is_replicated, need.image.bytes) {
                 Err(lack) => lacks.push((name, lack)),
                 Ok(room) => {
                     let shared = siblings.iter().filter(|other| other.replicas.on(name).is_some()).count();

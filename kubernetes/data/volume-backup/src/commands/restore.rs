@@ -64,7 +64,7 @@ pub struct Options {
     class: Option<String>,
 
     /// With --into: the size of the new claim, such as 20Gi.
-    #[arg(long, value_name = "QUANTITY", requires = "into")]
+    #[arg(long, value_name = "QUANTITY", requires = "into", value_parser = parse_size)]
     size: Option<Quantity>,
 
     /// Restores on this node, as when the claim's own is lost.
@@ -92,6 +92,10 @@ pub struct Options {
 
     #[command(flatten)]
     storage: StorageOptions,
+}
+
+fn parse_size(text: &str) -> Result<Quantity, &'static str> {
+    text.parse().ok().filter(|size: &Quantity| size.value() > 0).ok_or("expected a size such as 500Mi or 20Gi")
 }
 
 async fn open(scope: &Scope, storage: &StorageOptions, volume: &Volume) -> anyhow::Result<Copies> {
@@ -308,4 +312,17 @@ async fn choose_alone(copies: &Copies, volume: &Volume, moment: i64) -> anyhow::
         Some(oldest) => format!("{claim} has no backup at that moment; its oldest is of {}", time::format(oldest.time)),
         None => format!("{claim} has no backup"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_a_positive_quantity() {
+        assert_eq!(parse_size("20Gi").map(|size| size.value()), Ok(20 << 30));
+        for wrong in ["64MB", "0", "-1Gi", ""] {
+            assert_eq!(parse_size(wrong), Err("expected a size such as 500Mi or 20Gi"), "{wrong}");
+        }
+    }
 }

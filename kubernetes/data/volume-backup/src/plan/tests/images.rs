@@ -77,6 +77,18 @@ fn a_second_copy_goes_where_there_is_room_that_is_not_promised() {
 }
 
 #[test]
+fn a_node_that_the_class_excludes_is_neither_awaited_nor_asked_for_room() {
+    let term = json!({"matchLabelExpressions": [{"key": "disks", "values": ["fast"]}]});
+    let class = api_types::storage::StorageClass::from_json(&json!({"allowedTopologies": [term]})).unwrap();
+    let image = Image { bytes: 2 * GIB, is_replicated: true, ..Image::default() };
+    let need = Need { root: "/volumes", image: &image, class: Some(&class), claim: ("shop", "new") };
+    let mut cluster = cluster_with([9, 1, 9], "");
+    cluster.rooms.reports.remove("c");
+    let refusal = ["b", "c"].map(|node| format!("node {node}: the class's allowedTopologies exclude it")).join("; ");
+    assert_eq!(cluster.choose_node(&need, Some("a"), None).map(|place| place.node), Err(Lack::Known(refusal)));
+}
+
+#[test]
 fn a_lost_homes_pod_is_deleted_only_after_the_other_copy_has_taken_over() {
     let mut cluster = cluster_with([9; 3], "a");
     cluster.pods = vec![pod("writer", "a")];
