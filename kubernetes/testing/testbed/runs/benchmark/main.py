@@ -86,15 +86,17 @@ def main(programs: Path, seed: str, chosen: list[str]) -> None:
     print(f"benchmark: results and logs are in {results.directory}", file=sys.stderr)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     is_interrupted = False
+    measured = [name for name in PARTS if name in chosen or not chosen]
     try:
-        for name in [name for name in PARTS if name in chosen or not chosen]:
+        for name in measured:
             began = time.monotonic()
             results.begin(name)
             results.end(name, measure(results, name, programs, seed))
             print(f"benchmark: {name} after {time.monotonic() - began:.0f} s: {results.read(name)[1]}", file=sys.stderr)
     except KeyboardInterrupt:
         is_interrupted = True
-    text, has_passed = results.report(list(PARTS))
+    text, _ = results.report(list(PARTS))
+    _, has_passed = results.report(measured or list(PARTS))
     print(f"Seed {seed}.\n\n{text}")
     sys.exit(0 if has_passed and not is_interrupted else 1)
 
