@@ -24,6 +24,7 @@ END
     --authorization-mode=Node,RBAC --service-cluster-ip-range=10.90.0.0/16 --service-account-issuer=https://upstream.test \
     --service-account-key-file=/etc/server.key --service-account-signing-key-file=/etc/server.key \
     --kubelet-client-certificate=/etc/server.crt --kubelet-client-key=/etc/server.key
+  # kube-apiserver does not announce that it is ready.
   hosts run "$host" timeout 120 sh -c 'until "$@" get --raw /readyz; do sleep 1; done' sh "$programs/kubectl" "$config" >/dev/null 2>&1 ||
     fail "kube-apiserver is not ready: $(tail -n 5 "$(hosts log "$host" apiserver)")"
   hosts start "$host" controllers "$programs/kube-controller-manager" "$config" "${unlimited[@]}" \

@@ -25,6 +25,7 @@ def command(*words: object, stdin: str = "", codes: tuple[int, ...] = (0,)) -> s
 
 
 def until(what: str, is_done: Callable[[], object], pause: float = 0.1) -> None:
+    """Polls, because other processes do not announce their state."""
     end = time.monotonic() + 300
     while not is_done():
         if time.monotonic() > end:
