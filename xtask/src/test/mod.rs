@@ -4,8 +4,8 @@
 //! tests behind a package's feature `system-tests`, those of the harnesses, the slow ones, and the lint.
 //!
 //! Most tests wait for timers, elections and containers. Pintle's have timeouts of a second or less, and run one at a
-//! time; Rudder's follow, a few at a time, and those with whole clusters come last, alone. The work that only computes
-//! runs at the lowest priority beside all but those last ones.
+//! time, as does the kubelet with real containers. Rudder's others follow, a few at a time, and those with whole
+//! clusters come last, alone. The work that only computes runs at the lowest priority beside all but those last ones.
 
 mod jobs;
 mod options;
@@ -32,17 +32,18 @@ use crate::{
 /// Prefixes of the names of Rudder's programs, and how many of them run at a time.
 const RUDDER: [&str; 4] = ["kubernetes/", "lib/", "jepsen/test-machine:", "xtask/table-generator:"];
 const RUDDER_PROGRAMS: usize = 3;
+/// It starts dozens of containers in a cgroup, which the kernel gives the CPU of one thread of another busy program.
+const CONTAINERS: &str = "kubernetes/components/kubelet:containers";
 /// These start several unoptimized servers, which fill two cores. Beside other programs they lose their leaders.
 /// The demo calls cargo, and would wait for the lint's lock on the build directory.
 const CLUSTERS: [&str; 3] = [jobs::DEMO, "kubernetes/testing/jepsen-cluster:short", "kubernetes/rudder:servers"];
 /// How many programs that only compute run at a time.
 const COMPUTING_PROGRAMS: usize = 2;
 /// The programs that take longest start first, in this order, so that the run does not end with one of them alone.
-const LONGEST: [&str; 5] = [
+const LONGEST: [&str; 4] = [
     "lint",
     "kubernetes/testing/simulation:seeds",
     "kubernetes/components/apiserver:serving",
-    "kubernetes/components/kubelet:containers",
     "kubernetes/components/apiserver:answers",
 ];
 /// Prefixes of the names of programs that compute, and depend on no clock.
@@ -99,9 +100,10 @@ fn run_jobs(mut jobs: Vec<Job>, logs: &Path, report: &mut Report) {
     };
     let computing = [Queue::new(take(&COMPUTING), COMPUTING_PROGRAMS, 19)];
     let clusters = Queue::new(take(&CLUSTERS), 1, 0);
+    let containers = Queue::new(take(&[CONTAINERS]), 1, 0);
     let rudder = Queue::new(take(&RUDDER), RUDDER_PROGRAMS, 0);
     let pintle = Queue::new(jobs, 1, 0);
-    queue::run(&[&[pintle, rudder], &computing], logs, report);
+    queue::run(&[&[containers, pintle, rudder], &computing], logs, report);
     queue::run(&[&[clusters]], logs, report);
 }
 

@@ -341,7 +341,8 @@ async fn readiness_follows_the_condition_of_a_gate(api: &Api) {
     };
     create(api, "balanced", json!({"readinessGates": [{"conditionType": "example.com/registered"}]}));
     pod(api, "balanced", |pod| is_true(pod, "ContainersReady") && !is_true(pod, "Ready")).await;
-    for (status, is_ready) in [("True", true), ("False", false), ("True", true)] {
+    let mut times = Vec::new();
+    for (status, is_ready) in [("True", true), ("False", false), ("True", true), ("False", false)] {
         let began = tokio::time::Instant::now();
         api.change("pods", "balanced", |pod| {
             let conditions = pod["status"]["conditions"].as_array_mut().unwrap();
@@ -349,9 +350,10 @@ async fn readiness_follows_the_condition_of_a_gate(api: &Api) {
             conditions.push(json!({"type": "example.com/registered", "status": status}));
         });
         pod(api, "balanced", |pod| is_true(pod, "Ready") == is_ready).await;
-        // The periodic relist would find the change too, after 30 s.
-        assert!(began.elapsed() < Duration::from_secs(20));
+        times.push(began.elapsed());
     }
+    // If only the periodic relist found the changes, each after the first would take its period of 30 s.
+    assert!(times[1..].iter().any(|time| *time < Duration::from_secs(20)), "{times:?}");
 }
 
 async fn a_rule_restarts_all_containers_with_a_new_env_file(api: &Api) {

@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The limit of every wait. It is generous because the machine may be busy.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// The target of the link that is the kubelet's directory.
 const ROOT: &str = "/run/disk/kubelet";
 
