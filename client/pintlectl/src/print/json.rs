@@ -1,5 +1,6 @@
 //! JSON as Go's encoder writes etcd's structures: fields in their order, empty ones left out, bytes as base64.
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use client::pb::ResponseHeader;
 
 /// An object in the making.
@@ -45,8 +46,13 @@ impl Object {
     }
 
     pub fn list(self, name: &str, values: impl Iterator<Item = String>) -> Object {
-        let list = list(values);
-        self.optional(name, (list != "[]").then_some(list))
+        let mut values = values.peekable();
+        if values.peek().is_none() {
+            return self;
+        }
+        let mut object = self.field(name, "");
+        append_list(&mut object.0, values);
+        object
     }
 
     pub fn header(self, header: &Option<ResponseHeader>) -> Object {
@@ -71,7 +77,19 @@ impl Object {
 }
 
 pub fn list(values: impl Iterator<Item = String>) -> String {
-    format!("[{}]", values.collect::<Vec<String>>().join(","))
+    let mut out = String::new();
+    append_list(&mut out, values);
+    out
+}
+
+/// A list can have all of a store's data, so it is written in place.
+fn append_list(out: &mut String, values: impl Iterator<Item = String>) {
+    out.push('[');
+    for (index, value) in values.enumerate() {
+        out.push_str(if index == 0 { "" } else { "," });
+        out.push_str(&value);
+    }
+    out.push(']');
 }
 
 /// A string; what would be markup in HTML is escaped.
@@ -96,21 +114,8 @@ pub fn text(value: &str) -> String {
     out
 }
 
-/// A string of base64: RFC 4648, section 4.
 pub fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4 + 2);
-    text.push('"');
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().enumerate().fold(0, |group, (i, byte)| group | u32::from(*byte) << (16 - 8 * i));
-        for i in 0..4 {
-            // A chunk of n bytes fills n + 1 characters.
-            let character = if i <= chunk.len() { ALPHABET[(group >> (18 - 6 * i)) as usize & 63] } else { b'=' };
-            text.push(char::from(character));
-        }
-    }
-    text.push('"');
-    text
+    format!("\"{}\"", BASE64_STANDARD.encode(bytes))
 }
 
 #[cfg(test)]
