@@ -1,4 +1,4 @@
-"""Whether the cost of a change follows the change or the cluster: Ingresses, NetworkPolicies, and a deleted namespace."""
+"""Whether the cost of a change follows the change or the cluster: routes, policies, load balancers, and a deleted namespace."""
 
 import http.client
 import random
@@ -14,7 +14,11 @@ CHANGES = 100
 # Changes that come faster are planned together, which would hide the cost of one.
 PAUSE_SECONDS = 0.08
 REST_SECONDS = 4
-NETWORKING = "/apis/networking.k8s.io/v1/namespaces/default"
+# Each version of an object has a port of its own, by which its rule is found.
+POLICY_PORTS = 20000
+SERVICE_PORTS = 40000
+NETWORKING = "networking.k8s.io/v1"
+GATEWAYS = "gateway.networking.k8s.io"
 
 
 def start() -> None:
@@ -24,9 +28,14 @@ def start() -> None:
 def measure() -> None:
     random.seed(seed())
     until("the IngressClass exists", lambda: host.request("GET", "/apis/networking.k8s.io/v1/ingressclasses/rudder"))
+    create_gateway()
+    change("HTTPRoute", "routes", usual(30), write_route, is_routed)
+    host.kubectl("delete", "httproutes,gateways", "--all", "--wait=false")
     change("Ingress", "Ingresses", usual(100), write_ingress, is_routed)
     host.start_apps(range(pods()))
-    change("NetworkPolicy", "policies", usual(20), write_policy, is_enforced)
+    change("NetworkPolicy", "policies", usual(20), write_policy, partial(has_rule, POLICY_PORTS))
+    host.kubectl("-n", "kube-system", "create", "configmap", "rudder-load-balancer", "--from-literal=addresses=10.88.0.40-10.88.0.250")
+    change("LoadBalancer Service", "Services", usual(20), write_balancer, partial(has_rule, SERVICE_PORTS))
     for scale in SCALES:
         delete_namespace(scale)
 
@@ -35,23 +44,48 @@ def pods() -> int:
     return usual(20)
 
 
-def apply(kind: str, plural: str, name: str, spec: object) -> None:
-    body = {"apiVersion": "networking.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
-    host.request("PATCH", f"{NETWORKING}/{plural}/{name}?fieldManager=benchmark", body)
+def apply(version: str, kind: str, plural: str, name: str, spec: object) -> None:
+    body = {"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec}
+    root = "apis" if "/" in version else "api"
+    host.request("PATCH", f"/{root}/{version}/namespaces/default/{plural}/{name}?fieldManager=benchmark", body)
+
+
+def create_gateway() -> None:
+    """The definitions have no schema, so the figures leave out the validation that the real ones add."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    version = {"name": "v1", "served": True, "storage": True, "schema": schema, "subresources": {"status": {}}}
+    for kind, plural, scope in (
+        ("GatewayClass", "gatewayclasses", "Cluster"),
+        ("Gateway", "gateways", "Namespaced"),
+        ("HTTPRoute", "httproutes", "Namespaced"),
+    ):
+        metadata = {"name": f"{plural}.{GATEWAYS}", "annotations": {"api-approved.kubernetes.io": "unapproved"}}
+        spec = {"group": GATEWAYS, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]}
+        host.request("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {"metadata": metadata, "spec": spec})
+    until("the GatewayClass exists", lambda: host.request("GET", f"/apis/{GATEWAYS}/v1/gatewayclasses/rudder"))
+    listener = {"name": "http", "protocol": "HTTP", "port": 80}
+    apply(f"{GATEWAYS}/v1", "Gateway", "gateways", "site", {"gatewayClassName": "rudder", "listeners": [listener]})
+
+
+def write_route(number: int, version: int) -> None:
+    rule = {"matches": [{"path": {"type": "PathPrefix", "value": f"/v{version}"}}], "backendRefs": [{"name": "absent", "port": 80}]}
+    spec = {"parentRefs": [{"name": "site"}], "hostnames": [f"site-{number}.test"], "rules": [rule]}
+    apply(f"{GATEWAYS}/v1", "HTTPRoute", "httproutes", f"site-{number}", spec)
 
 
 def write_ingress(number: int, version: int) -> None:
     backend = {"service": {"name": "absent", "port": {"number": 80}}}
     paths = [{"path": f"/v{version}", "pathType": "Prefix", "backend": backend}]
-    apply("Ingress", "ingresses", f"site-{number}", {"rules": [{"host": f"site-{number}.test", "http": {"paths": paths}}]})
+    rule = {"host": f"site-{number}.test", "http": {"paths": paths}}
+    apply(NETWORKING, "Ingress", "ingresses", f"site-{number}", {"rules": [rule]})
 
 
 def is_routed(number: int, version: int) -> bool:
-    """A route without endpoints answers 503, and a path without a route 404."""
+    """A route to a missing Service answers 500 or 503, and a path without a route 404."""
     proxy = http.client.HTTPConnection("10.88.0.1", 80, timeout=5)
     try:
         proxy.request("GET", f"/v{version}", headers={"Host": f"site-{number}.test"})
-        return proxy.getresponse().status == 503
+        return proxy.getresponse().status in (500, 503)
     except ConnectionError:
         return False
     finally:
@@ -60,13 +94,19 @@ def is_routed(number: int, version: int) -> bool:
 
 def write_policy(number: int, version: int) -> None:
     peer = {"podSelector": {"matchLabels": {"app": f"app-{(number + 1) % pods()}"}}}
-    rule = {"from": [peer], "ports": [{"port": 20000 + version}]}
+    rule = {"from": [peer], "ports": [{"port": POLICY_PORTS + version}]}
     spec = {"podSelector": {"matchLabels": {"app": f"app-{number % pods()}"}}, "ingress": [rule]}
-    apply("NetworkPolicy", "networkpolicies", f"policy-{number}", spec)
+    apply(NETWORKING, "NetworkPolicy", "networkpolicies", f"policy-{number}", spec)
 
 
-def is_enforced(_: int, version: int) -> bool:
-    return str(20000 + version) in command("nft", "list", "ruleset")
+def write_balancer(number: int, version: int) -> None:
+    port = {"name": "web", "port": SERVICE_PORTS + version, "targetPort": host.APP_PORT}
+    spec = {"type": "LoadBalancer", "selector": {"app": f"app-{number % pods()}"}, "ports": [port]}
+    apply("v1", "Service", "services", f"balanced-{number}", spec)
+
+
+def has_rule(first_port: int, _: int, version: int) -> bool:
+    return str(first_port + version) in command("nft", "list", "ruleset")
 
 
 def change(kind: str, plural: str, count: int, write: Callable[[int, int], None], has_effect: Callable[[int, int], bool]) -> None:

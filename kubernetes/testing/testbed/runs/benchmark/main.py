@@ -4,7 +4,7 @@
 |---|---|
 | samples, table, results | what a part prints; the table; how a part is run and its results are kept |
 | store, control_plane, network, volumes | the parts that run another benchmark, through `pieces` |
-| pintlectl, node, commands, changes | the parts that measure by themselves, with `meter`; the last three in a `host` |
+| pintlectl, node, commands, changes, operations | the parts that measure by themselves, with `meter`; all but the first in a `host` |
 """
 
 import os
@@ -43,6 +43,8 @@ PARTS = {
     "node": Part("node.compare", "rudder", f"{CONTROL_PLANE} kubectl kubelet kube-proxy"),
     "commands": Part("commands.start", "rudder", "kubectl"),
     "changes": Part("changes.start", "rudder", "kubectl"),
+    "operations": Part("operations.start", "rudder", "kubectl", "pebble openssl"),
+    "joins": Part("operations.joins", "rudder", "kubectl"),
     "services": Part("network.services", "bench-node", "kube-proxy", "nft"),
     "dns": Part("network.dns", "bench-node", "coredns", "dnsperf"),
     "ingress": Part("network.ingress", "rudder", "kubectl", "nginx haproxy h2load"),

@@ -1,5 +1,6 @@
 """Services beside kube-proxy, DNS beside CoreDNS, and the Ingress beside nginx."""
 
+import os
 import sys
 
 from pieces import json_line, long_run, programs
@@ -37,15 +38,19 @@ def dns() -> None:
 
 
 def ingress() -> None:
-    lines = long_run("ingress-load", programs(), "benchmark", 3, 1).splitlines()
-    proxies = next(line.split() for line in lines if line.endswith("rudder/nginx"))
-    for protocol in "HTTP/1.1", "HTTP/1.1 with TLS", "HTTP/2 with TLS":
-        for feature, measure, name in (
-            ("a request through the Ingress", "proxy's CPU, µs", "CPU per request, µs"),
-            ("the Ingress under load", "anonymous memory, MiB", "anonymous memory, MiB"),
-        ):
-            found = [line.partition(name)[2] for line in lines if line.partition(name)[0].strip() == protocol]
-            if len(found) != 1:
-                sys.exit(f"{len(found)} lines have the figure {name!r} of {protocol}")
-            figures = dict(zip(proxies, map(float, found[0].split()), strict=True))
-            Metric(feature, protocol, measure, "64 connections", None, "nginx").report_both(1, figures["rudder"], figures["nginx"])
+    connections = usual(64)
+    for scale in SCALES:
+        os.environ["CONNECTIONS"] = str(connections * scale)
+        lines = long_run("ingress-load", programs(), "benchmark", 3, 1).splitlines()
+        proxies = next(line.split() for line in lines if line.endswith("rudder/nginx"))
+        for protocol in "HTTP/1.1", "HTTP/1.1 with TLS", "HTTP/2 with TLS":
+            for feature, measure, growth, name in (
+                ("a request through the Ingress", "proxy's CPU, µs", LEVEL, "CPU per request, µs"),
+                ("the Ingress under load", "anonymous memory, MiB", LINEAR, "anonymous memory, MiB"),
+            ):
+                found = [line.partition(name)[2] for line in lines if line.partition(name)[0].strip() == protocol]
+                if len(found) != 1:
+                    sys.exit(f"{len(found)} lines have the figure {name!r} of {protocol}")
+                figures = dict(zip(proxies, map(float, found[0].split()), strict=True))
+                metric = Metric(feature, protocol, measure, f"{connections} connections", growth, "nginx")
+                metric.report_both(scale, figures["rudder"], figures["nginx"])

@@ -33,9 +33,9 @@ def measure_all() -> None:
             Store(scale, is_peer).measure()
 
 
-def is_listening() -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", 2379)) == 0
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def encode(text: str) -> str:
@@ -65,7 +65,7 @@ class Store:
         with subprocess.Popen(list(map(str, [*program, "--data-dir", self.work / "data"])), stdout=sys.stderr) as server:
             try:
                 self.pids.append(server.pid)
-                until("the store listens", lambda: server.poll() is not None or is_listening())
+                until("the store listens", lambda: server.poll() is not None or is_listening(2379))
                 self.ctl("endpoint", "health")
                 pieces.run(own("pintle-bench"), "load", "--keys", self.keys, "--prefix", PREFIX, "--seed", seed())
                 # A store at rest uses too little to be subtracted.
@@ -75,6 +75,7 @@ class Store:
                 if not self.is_peer:
                     self.own_commands()
                     self.console()
+                    self.mirror()
                 self.with_password()
             finally:
                 server.kill()
@@ -119,6 +120,18 @@ class Store:
         time("top --once", LINEAR, lambda _: ctl("top", "--once", "--interval=100ms"))
         time("backup verify", LINEAR, lambda _: ctl("backup", "verify", self.backups))
         time("backup restore", LINEAR, lambda turn: ctl("backup", "restore", self.backups, "--data-dir", self.work / f"restored-{turn}"))
+
+    def mirror(self) -> None:
+        """The figure leaves out the CPU of the destination, for which these are ordinary writes."""
+        url = "http://127.0.0.1:12379"
+        flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--listen-peer-urls=http://127.0.0.1:12380"]
+        with subprocess.Popen([own("pintle"), f"--data-dir={self.work / 'mirror'}", *flags], stdout=sys.stderr) as destination:
+            try:
+                until("the destination listens", lambda: destination.poll() is not None or is_listening(12379))
+                copy = partial(self.ctl, "mirror", "--from=http://127.0.0.1:2379", f"--to={url}", "--cut-over")
+                self.report(("`mirror --cut-over`", "`pintlectl`", "CPU of it and the server, ms"), LINEAR, self.meter.total_ms(copy), False)
+            finally:
+                destination.kill()
 
     def with_password(self) -> None:
         password = self.value()[:20]

@@ -3,7 +3,7 @@
 import re
 
 from pieces import long_run, own, programs, run
-from samples import LINEAR, SCALES, Metric, seed, usual
+from samples import LEVEL, LINEAR, SCALES, Metric, seed, usual
 
 STEPS = {
     "first backup": "a volume's first backup",
@@ -30,7 +30,7 @@ def backups() -> None:
 
 def pgbench() -> None:
     output = long_run("replicated-volumes", programs(), "pgbench")
-    for clients, size in (1, "1 client"), (8, "8 clients"):
+    for clients in SCALES:
         ((directory, disk),) = re.findall(rf"^{clients} clients: directory (\d+), disk (\d+)", output, re.MULTILINE)
-        metric = Metric("a transaction on the class `disk`", "pgbench", "time for each, µs", size, None, "a directory")
-        metric.report_both(1, 1e6 / int(disk), 1e6 / int(directory))
+        metric = Metric("a transaction on the class `disk`", "pgbench", "time for each, µs", "1 client", LEVEL, "a directory")
+        metric.report_both(clients, 1e6 / int(disk), 1e6 / int(directory))

@@ -33,9 +33,9 @@ items:
             if [ $round = 0 ]; then
               pgbench -i -s 20 2>/dev/null
             else
-              for clients in 1 8; do echo $clients $volume $(pgbench -c $clients -j 2 -T 8 2>&1 | awk '/^tps/ {print $3}'); done
+              for clients in 1 10; do echo $clients $volume $(pgbench -c $clients -j 2 -T 8 2>&1 | awk '/^tps/ {print $3}'); done
             fi
             pg_ctl stop -s
           done
-        done | awk '{ rate[$1, $2] += $3 / 4 } END { for (n = 1; n <= 8; n += 7)
+        done | awk '{ rate[$1, $2] += $3 / 4 } END { for (n = 1; n <= 10; n += 9)
           printf "%d clients: directory %.0f, disk %.0f transactions/s: %.2f\n", n, rate[n, "directory"], rate[n, "image"], rate[n, "image"] / rate[n, "directory"] }'
