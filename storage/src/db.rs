@@ -388,6 +388,37 @@ impl Db {
         Ok(())
     }
 
+    /// Like [`Db::each_event`], for the events of one key. Its versions name them, so no other event is read.
+    pub fn each_event_of(
+        &self,
+        key: &[u8],
+        from: i64,
+        to: i64,
+        mut visit: impl FnMut(Revision, EventRecord) -> Result<bool, StorageError>,
+    ) -> Result<(), StorageError> {
+        // A compaction removes a version together with its event.
+        let point = self.raw.snapshot();
+        let mut options = ReadOptions::default();
+        options.set_snapshot(&point);
+        // A key's newest version comes first, so the cursor moves backwards.
+        options.set_iterate_lower_bound(keys::data_key(key, Revision::new(to, i64::MAX)));
+        let mut versions = self.cursor_with(DATA, options);
+        versions.raw.seek_for_prev(keys::data_key(key, Revision::new(from.max(0), 0)));
+        while let Some((at, _)) = versions.item()? {
+            let (_, revision) =
+                keys::parse_data_key(at).ok_or_else(|| self.damaged(DATA, at, "the key is not a version's"))?;
+            let event_key = keys::event_key(revision);
+            let value = point.get_pinned_cf(self.cf(EVENTS), event_key).map_err(|e| self.error(e))?;
+            let value = value.ok_or_else(|| self.damaged(DATA, at, "the event of a version is missing"))?;
+            let event = EventRecord::decode(&event_key, &value).map_err(|e| self.damaged(EVENTS, &event_key, e))?;
+            if !visit(revision, event)? {
+                break;
+            }
+            versions.raw.prev();
+        }
+        Ok(())
+    }
+
     /// The revision of the newest event.
     pub fn newest_event(&self) -> Result<Option<Revision>, StorageError> {
         let mut cursor = self.cursor(EVENTS);

@@ -113,7 +113,7 @@ impl Store {
         let to = to.min(view.revision);
         let (mut events, mut lost) = (Vec::new(), None);
         let (mut bytes, mut scanned, mut last, mut next) = (0, 0, from, to + 1);
-        view.db.each_event(from, to, |at, record| {
+        let visit = |at: Revision, record: EventRecord| {
             if at.main != last && (bytes > max_bytes || scanned > SCANNED_MAX) {
                 next = at.main;
                 return Ok(false);
@@ -138,7 +138,11 @@ impl Store {
             bytes += event.kv.key.len() + event.kv.value.len();
             events.push(Arc::new(event));
             Ok(true)
-        })?;
+        };
+        match range {
+            KeyRange::Single(key) => view.db.each_event_of(key, from, to, visit)?,
+            _ => view.db.each_event(from, to, visit)?,
+        }
         // Checked last, since a compaction may have gone past `from` meanwhile; only then may a version be missing.
         if from < self.compacted_revision() {
             return Err(EtcdError::Compacted.into());

@@ -254,6 +254,7 @@ proptest! {
                 Step::Events(from, to, back) => {
                     let first = (model.revision() + 1 - i64::from(back % 40)).max(1);
                     check_events(&bench, &model, &KeyRange::new(key(from).into(), key(to).into()), first);
+                    check_events(&bench, &model, &KeyRange::Single(key(from).into()), first);
                 }
                 Step::Crash => bench.crash(),
                 Step::Reopen => bench.reopen(),
