@@ -75,6 +75,7 @@ class Commands:
         self.time("member list", LEVEL, lambda _: rudder("member", "list"))
         self.time("token", LEVEL, lambda _: rudder("token"))
         self.time("volume list", LEVEL, lambda _: rudder("volume", "list"))
+        until("the pods have metrics", lambda: kubectl("top", "pods", codes=(0, 1)).count("app-") == self.apps, 1)
         self.report("`top pods`", "kubectl", LINEAR, Meter(host.servers).median_ms([partial(kubectl, "top", "pods")] * len(TURNS)))
 
     def history(self) -> None:

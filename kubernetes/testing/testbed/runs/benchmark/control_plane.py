@@ -76,13 +76,10 @@ def production() -> None:
 def cluster() -> None:
     nodes = usual(3)
     for scale in SCALES:
-        output = on_control_planes("cluster", "--nodes", nodes * scale, "--rest=5")
-        for feature, measure, growth, name in (
-            ("a pod's start, with its Service", "servers' CPU, ms", LEVEL, "fill: CPU for a pod, ms"),
-            ("a control plane at rest", "CPU, % of a core", LINEAR, "fill: CPU at rest, % of a core"),
-        ):
-            metric = Metric(feature, "simulated kubelets", measure, f"{nodes} nodes of 30 pods", growth, "upstream")
-            metric.report_both(scale, *columns(output, name))
+        output = on_control_planes("cluster", "--nodes", nodes * scale, "--rest=1")
+        size = f"{nodes} nodes of 30 pods"
+        metric = Metric("a pod's start, with its Service", "simulated kubelets", "servers' CPU, ms", size, LEVEL, "upstream")
+        metric.report_both(scale, *columns(output, "fill: CPU for a pod, ms"))
 
 
 def scheduler() -> None:

@@ -13,7 +13,6 @@ from processes import cpu_seconds
 Action = Callable[[], object]
 # Servers that use more than this share of a core still have a backlog.
 BUSY_SHARE = 0.5
-WINDOW_SECONDS = 0.2
 
 
 def command(*words: object, stdin: str = "", codes: tuple[int, ...] = (0,)) -> str:
@@ -39,9 +38,8 @@ class Meter:
     def __init__(self, servers: Callable[[], Iterable[int]], counts_commands: bool = False) -> None:
         self.servers = servers
         self.counts_commands = counts_commands
-        # Shares of a core at rest.
-        self.mean_rest = 0.0
-        self.median_rest = 0.0
+        # The share of a core at rest.
+        self.rest = 0.0
 
     def seconds(self) -> float:
         commands = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -76,16 +74,17 @@ class Meter:
 
     def measure_rest(self, seconds: float) -> None:
         self.settle()
-        shares = [self.share(WINDOW_SECONDS) for _ in range(round(seconds / WINDOW_SECONDS))]
-        self.mean_rest = statistics.mean(shares)
-        self.median_rest = statistics.median(shares)
+        self.rest = self.share(seconds)
 
     def total_ms(self, action: Action) -> float:
         """For an action that lasts seconds."""
         cpu, elapsed = self.spent(action)
-        return max(0, cpu - self.mean_rest * elapsed) * 1000
+        return max(0, cpu - self.rest * elapsed) * 1000
 
     def median_ms(self, actions: Iterable[Action]) -> float:
         """For short actions. A mean would mostly show which of them met the servers' periodic work."""
-        costs = [cpu - self.median_rest * elapsed for cpu, elapsed in map(self.spent, actions)]
-        return max(0, statistics.median(costs)) * 1000
+        costs, times = zip(*map(self.spent, actions), strict=True)
+        # That work comes in bursts, so its median is comparable only in windows of the same length.
+        window = statistics.median(times)
+        rest = statistics.median(self.share(window) * window for _ in times) if self.rest else 0
+        return max(0, statistics.median(costs) - rest) * 1000

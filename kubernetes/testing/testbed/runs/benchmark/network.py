@@ -41,7 +41,8 @@ def ingress() -> None:
     connections = usual(64)
     for scale in SCALES:
         os.environ["CONNECTIONS"] = str(connections * scale)
-        lines = long_run("ingress-load", programs(), "benchmark", 3, 1).splitlines()
+        # In shorter rounds, setting up the connections would be most of the work.
+        lines = long_run("ingress-load", programs(), "benchmark", 3, 4).splitlines()
         proxies = next(line.split() for line in lines if line.endswith("rudder/nginx"))
         for protocol in "HTTP/1.1", "HTTP/1.1 with TLS", "HTTP/2 with TLS":
             for feature, measure, growth, name in (

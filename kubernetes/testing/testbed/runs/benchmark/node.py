@@ -16,7 +16,7 @@ from table import WHOLE_NODE
 
 # The kubelets repeat their periodic work within this time.
 REST_SECONDS = 10
-TURNS = 7
+TURNS = 11
 MEMORY = {
     "the store, the control plane, the kubelet and the network": SERVERS,
     "containerd": CONTAINERD,
