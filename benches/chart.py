@@ -29,7 +29,9 @@ PANELS: dict[str, dict[str, str]] = {
 
 def ratio_cell(name: str) -> str:
     """The ratio as the page writes it, which is in bold if the peer is better."""
-    rows = [[cell.strip() for cell in line.split("|")] for line in PAGE.read_text(encoding="utf-8").splitlines()]
+    # The table of all features has other columns.
+    text = PAGE.read_text(encoding="utf-8").partition("\n## Pintle\n")[2]
+    rows = [[cell.strip() for cell in line.split("|")] for line in text.splitlines()]
     cells = [row[5] for row in rows if len(row) > 5 and name in row[1:3]]
     if len(cells) != 1:
         sys.exit(f"{PAGE} has {len(cells)} rows named {name!r}, and the chart needs one")
