@@ -22,13 +22,12 @@ use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::io::InspectReader;
 
 use super::{
     Proxy,
     batch::Batching,
     body::{ResponseBody, StallLimit},
-    budget::{Account, Frames, MAX_FRAME},
+    budget::Account,
     forward, proxy_protocol,
     query::{Escaping, Heads},
     record::Record,
@@ -146,7 +145,7 @@ async fn serve_http(
 ) -> io::Result<()> {
     let mut builder = auto::Builder::new(StallLimit(STALL_TIMEOUT));
     builder.http1().max_buf_size(BUFFER).preserve_header_case(true).title_case_headers(true);
-    builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD).max_frame_size(MAX_FRAME);
+    builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD);
     builder.http2().initial_connection_window_size(CONNECTION_WINDOW).max_send_buf_size(SEND_BUFFER);
     let own = connection.clone();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -163,8 +162,6 @@ async fn serve_http(
         }
     });
     let [socket, batch] = Batching::new(socket);
-    let (mut frames, reader) = (Frames::START, connection.account.clone());
-    let socket = InspectReader::new(socket, move |data| reader.note_read_ahead(frames.read(data)));
     let socket = TokioIo::new(Escaping::new(socket, connection.heads.clone()));
     let mut serving = pin!(builder.serve_connection_with_upgrades(socket, service));
     // Silence causes no event.

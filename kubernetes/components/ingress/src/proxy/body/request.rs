@@ -23,7 +23,7 @@ use super::{
     spool::{Spool, Spooled},
 };
 use crate::proxy::{
-    budget::{Account, Charge, Use, frame_cost},
+    budget::{Account, Charge, Use},
     connection::Connection,
     query::Heads,
 };
@@ -99,8 +99,6 @@ struct Source {
     /// With the number of this request on its connection.
     heads: (Arc<Heads>, u64),
     _replay: Charge,
-    /// For what piles up before the first read, as while a backend is dialled. Later, `backlog` has the charge.
-    unopened: Option<Charge>,
 }
 
 /// A chunk with its share of [`MIRROR_LIMIT`], or `None` for the body's end.
@@ -113,7 +111,6 @@ impl Upload {
             return Self(None);
         }
         let replay = body.size_hint().exact().map_or(0, |size| size.min(REPLAY_LIMIT as u64) as usize);
-        let window = body.size_hint().exact().map_or(HTTP2_BUFFERS, |size| size.min(HTTP2_BUFFERS as u64) as usize);
         Self(Some(Arc::new(Mutex::new(Source {
             body,
             buffered: None,
@@ -136,7 +133,6 @@ impl Upload {
             backlog: Backlog::default(),
             heads: (connection.heads.clone(), connection.heads.current()),
             _replay: connection.account.charge(Use::Upload, replay),
-            unopened: is_http2.then(|| connection.account.charge_waiting(Use::Upload, 0, window)),
         }))))
     }
 
@@ -216,7 +212,7 @@ impl Upload {
             source.mirrors.clear();
         }
         let reading = async move {
-            while let Some(frame) = poll_fn(|context| shared.lock().poll_nonempty(context)).await {
+            while let Some(frame) = poll_fn(|context| poll_nonempty(&mut shared.lock().body, context)).await {
                 if frame.is_err() {
                     return;
                 }
@@ -275,7 +271,7 @@ impl Source {
     }
 
     fn poll_client(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, UploadFault>> {
-        let Poll::Ready(frame) = self.poll_nonempty(context) else {
+        let Poll::Ready(frame) = poll_nonempty(&mut self.body, context) else {
             self.taken_at = None;
             if self.may_stall {
                 return Poll::Pending;
@@ -297,21 +293,6 @@ impl Source {
             Some(Some(data)) => self.note(data)?,
         }
         Poll::Ready(Ok(frame))
-    }
-
-    /// Skips the empty frame with which gRPC clients end a stream. hyper would forward it without its END_STREAM flag,
-    /// and some backends allow only a few such frames on a connection.
-    fn poll_nonempty(&mut self, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        self.unopened = None;
-        loop {
-            let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-            match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-                Some(data) if data.is_empty() => continue,
-                Some(data) if self.is_http2 => self.account.note_taken(frame_cost(data.len())),
-                _ => {}
-            }
-            return Poll::Ready(frame);
-        }
     }
 
     fn note(&mut self, data: &Bytes) -> Result<(), UploadFault> {
@@ -428,5 +409,16 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         matches!(self.0, Reader::Empty)
+    }
+}
+
+/// Skips the empty frame with which gRPC clients end a stream. hyper would forward it without its END_STREAM flag, and
+/// some backends allow only a few such frames on a connection.
+fn poll_nonempty(body: &mut Incoming, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    loop {
+        match ready!(Pin::new(&mut *body).poll_frame(context)) {
+            Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+            other => return Poll::Ready(other),
+        }
     }
 }

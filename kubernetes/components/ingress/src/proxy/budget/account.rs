@@ -44,9 +44,6 @@ struct State {
     held: usize,
     /// The parts of charges that are not due yet, by the number of ticks that they have lasted.
     deferred: [usize; 2],
-    /// The data that h2 has read ahead of the requests' bodies, by the number of ticks that it has waited. It is part
-    /// of `held` until a deferred charge takes over, since nothing tells when h2 drops the data of a failed request.
-    read_ahead: [usize; 2],
     ticks: u64,
     /// The client's socket while it is open, and its last measurement, which is part of `held`.
     socket: Option<RawFd>,
@@ -82,7 +79,6 @@ impl Account {
             group: 0,
             held: 0,
             deferred: [0; 2],
-            read_ahead: [0; 2],
             ticks: 0,
             socket: None,
             queues: Queues::default(),
@@ -137,29 +133,8 @@ impl Account {
         self.add(|state| {
             let [new, due] = state.deferred;
             (state.deferred, state.ticks) = ([0, new], state.ticks + 1);
-            let [recent, old] = state.read_ahead;
-            state.read_ahead = [0, recent];
-            self.release(state, old);
             due + if state.requests + state.queues.total() > 0 { self.measure(state) } else { 0 }
         });
-    }
-
-    pub(crate) fn note_read_ahead(&self, bytes: usize) {
-        if bytes > 0 {
-            self.add(|state| {
-                state.read_ahead[0] += bytes;
-                bytes
-            });
-        }
-    }
-
-    /// A body has taken data that was read ahead.
-    pub(crate) fn note_taken(&self, bytes: usize) {
-        let mut state = self.state.lock();
-        let [recent, old] = state.read_ahead;
-        let taken = bytes.min(recent + old);
-        state.read_ahead = [recent - taken.saturating_sub(old), old.saturating_sub(taken)];
-        self.release(&mut state, taken);
     }
 
     /// The socket must be replaced before it is closed.

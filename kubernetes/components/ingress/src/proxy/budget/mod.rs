@@ -5,7 +5,6 @@
 //! ones, and one namespace's hung backends cost only its own requests.
 
 mod account;
-mod frames;
 mod kernel;
 
 use std::{
@@ -25,7 +24,6 @@ use tokio::sync::Notify;
 
 pub use self::{
     account::{Account, Charge, Use},
-    frames::{Frames, MAX_FRAME, frame_cost},
     kernel::Queues,
 };
 
@@ -266,23 +264,6 @@ mod tests {
             (0..2).for_each(|_| budget.tick());
             assert_eq!(budget.usage().used, base);
         }
-    }
-
-    #[test]
-    fn data_that_was_read_ahead_is_charged_until_it_is_taken_or_two_ticks_old() {
-        let budget = Budget::new();
-        let account = budget.open();
-        let base = budget.usage().used;
-        let after = |step: &dyn Fn()| {
-            step();
-            budget.usage().used - base
-        };
-        assert_eq!(after(&|| account.note_read_ahead(1000)), 1000);
-        assert_eq!(after(&|| budget.tick()), 1000);
-        assert_eq!(after(&|| account.note_read_ahead(500)), 1500);
-        assert_eq!(after(&|| account.note_taken(600)), 900);
-        assert_eq!(after(&|| budget.tick()), 500);
-        assert_eq!(after(&|| account.note_taken(600)), 0);
     }
 
     #[test]

@@ -96,29 +96,6 @@ async fn an_upload_that_the_backend_does_not_read_ends_with_its_client() {
     until(|| fixture.proxy.budget.usage().used == 0).await;
 }
 
-/// In a flood, the memory would be gone before the next tick.
-#[tokio::test]
-async fn what_http2_reads_ahead_of_a_backend_is_charged_at_once() {
-    let (_unread, backend) = listener().await;
-    let fixture = Fixture::new(&[backend]).await;
-    let (listener, address) = listener().await;
-    let client = TcpStream::connect(address).await.unwrap();
-    let (stream, peer) = listener.accept().await.unwrap();
-    // Unlike the proxy's own, this budget gets no ticks.
-    let budget = Budget::new();
-    let frontend = fixture.proxy.table().frontends[&80];
-    tokio::spawn(connection::serve(fixture.proxy.clone(), stream, peer, 80, frontend, budget.open()));
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
-    tokio::spawn(connection);
-
-    let upload = Request::post("http://a.test/app").body(Full::<Bytes>::from(vec![0; 16 << 20])).unwrap();
-    let _response = sender.send_request(upload);
-    // The client refills the window whenever half of it is free.
-    until(|| budget.usage().used > 512 * 1024).await;
-    budget.shed();
-    until(|| budget.usage().used == 0).await;
-}
-
 #[tokio::test]
 async fn stalled_downloads_and_hung_backends_make_room_for_others() {
     for (path, streams) in [("1000", 5), ("0", 40)] {
