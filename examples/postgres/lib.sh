@@ -1,4 +1,4 @@
-# Sourced by `check` and by script/test-postgres.
+# Sourced by `check` and by `script/long-run postgres`.
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 cluster=clusters.postgresql.cnpg.io/postgres
