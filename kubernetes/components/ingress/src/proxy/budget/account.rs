@@ -22,6 +22,9 @@ const CONNECTION: usize = 24 * 1024;
 const REQUEST: usize = 32 * 1024;
 /// Moving this many bytes counts as progress, so that a trickle does not.
 const PROGRESS: u64 = 64 * 1024;
+/// The time that a connection waits for backends is divided by this. A flood of stalled clients also slows their backend
+/// down, and its other visitors would otherwise be closed before them.
+const BACKEND_WAIT_DIVISOR: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Use {
@@ -29,7 +32,7 @@ pub enum Use {
     Request,
     /// Data that waits for the client. It keeps the connection from being idle, and must move.
     Download,
-    /// Other data.
+    /// A request's body, from its head to its end, and other data.
     Upload,
 }
 
@@ -50,6 +53,7 @@ struct State {
     queues: Queues,
     requests: usize,
     downloads: usize,
+    uploads: usize,
     /// The bytes of downloads, and of all data.
     sent: u64,
     moved: u64,
@@ -84,6 +88,7 @@ impl Account {
             queues: Queues::default(),
             requests: 0,
             downloads: 0,
+            uploads: 0,
             sent: 0,
             moved: 0,
             progressed_at,
@@ -116,7 +121,7 @@ impl Account {
                     (state.progressed_at, state.is_reading_head) = (Instant::now(), false);
                 }
                 Use::Download => state.downloads += 1,
-                Use::Upload => {}
+                Use::Upload => state.uploads += 1,
             }
             state.deferred[0] += deferred;
             began = state.ticks;
@@ -232,11 +237,10 @@ impl Account {
 
     pub(super) fn standing(&self) -> Option<Standing> {
         let state = self.state.lock();
-        (!state.is_shed).then(|| Standing {
-            group: state.group,
-            held: state.held,
-            stalled: state.progressed_at.elapsed().saturating_sub(grace(state.moved)),
-        })
+        let waited = state.progressed_at.elapsed().saturating_sub(grace(state.moved));
+        let awaits_backend = state.requests > 0 && state.downloads + state.uploads + state.queues.sending == 0;
+        let stalled = if awaits_backend { waited / BACKEND_WAIT_DIVISOR } else { waited };
+        (!state.is_shed).then_some(Standing { group: state.group, held: state.held, stalled })
     }
 
     pub(super) fn shed(&self) {
@@ -312,7 +316,10 @@ impl Drop for Charge {
                 self.account.budget.descriptors.fetch_sub(1, Relaxed);
             }
             Use::Download => state.downloads -= 1,
-            Use::Upload => return,
+            Use::Upload => {
+                state.uploads -= 1;
+                return;
+            }
         }
         if state.requests + state.downloads == 0 {
             state.progressed_at = Instant::now();

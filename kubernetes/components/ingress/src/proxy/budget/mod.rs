@@ -198,7 +198,7 @@ struct Standing {
 impl Standing {
     /// Beyond a few seconds, only the size counts. Otherwise silent WebSockets would go before stalled downloads.
     fn badness(&self) -> u128 {
-        self.held as u128 * self.stalled.as_millis().clamp(10, 5000)
+        self.held as u128 * self.stalled.as_millis().clamp(1, 5000)
     }
 }
 
@@ -249,6 +249,29 @@ mod tests {
         std::thread::sleep(Duration::from_millis(200));
         let [fast, new] = [fast, new].map(|account| account.standing().unwrap().stalled);
         assert!(fast + Duration::from_millis(200) <= new, "{fast:?} {new:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_for_the_backend_ranks_between_stalled_and_fast_clients() {
+        let budget = Budget::new();
+        let open = |use_: Option<Use>, bytes| {
+            let account = budget.open();
+            (account.charge(Use::Request, 0), use_.map(|use_| account.charge(use_, bytes)), account)
+        };
+        let pause = |milliseconds| tokio::time::advance(Duration::from_millis(milliseconds));
+        let waiting = open(None, 0);
+        pause(1000).await;
+        let upload = open(Some(Use::Upload), 0);
+        pause(800).await;
+        let fast = open(Some(Use::Download), 300_000);
+        fast.1.as_ref().unwrap().note_written(1 << 20);
+        let download = open(Some(Use::Download), 300_000);
+        pause(100).await;
+        let new = open(None, 0);
+        pause(100).await;
+        let all = [(waiting, "waiting"), (new, "new"), (upload, "upload"), (fast, "fast"), (download, "download")];
+        let standings = all.iter().map(|((.., account), name)| (account.standing().unwrap(), *name));
+        assert_eq!(victims(standings, usize::MAX), ["download", "upload", "waiting", "new", "fast"]);
     }
 
     #[test]
