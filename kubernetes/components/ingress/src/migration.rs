@@ -63,6 +63,7 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
         let problems = loop {
             let plan = plan::plan(&Input {
                 ingresses,
+                routes: &[],
                 gateways,
                 settings: &settings,
                 record: "",

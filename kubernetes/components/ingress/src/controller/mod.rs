@@ -209,7 +209,8 @@ impl Controller {
             nodes: &nodes,
             published: &self.plan.published,
         };
-        results.push(self.gateways.sync(cluster, std::mem::take(&mut self.plan.gateway)).await);
+        let routes = (!is_all_due).then_some(&differences.routes[..]);
+        results.push(self.gateways.sync(cluster, &self.plan.gateway, routes).await);
         self.statuses_due.extend(differences.served.iter().cloned());
         if is_all_due {
             self.statuses_due.extend(self.objects.ingresses.ours.keys().chain(self.with_status.keys()).cloned());

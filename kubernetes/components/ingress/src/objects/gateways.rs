@@ -1,6 +1,10 @@
 //! The caches of the Gateway API's kinds, each of which runs while its CRD is established.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::{Cache, Change, Client, Error, Resource, Selection, resource::CUSTOM_RESOURCE_DEFINITIONS};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -11,7 +15,7 @@ use tokio::{
 };
 
 use super::{Task, Watched};
-use crate::plan::gateway::{GROUP, Kind, Objects};
+use crate::plan::gateway::{GROUP, Id, Kind, Objects};
 
 /// The first that a CRD serves is used.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
@@ -25,11 +29,33 @@ type Served = BTreeMap<Kind, (Resource, String)>;
 
 pub struct Gateways {
     pub objects: Objects,
+    pub(super) changed: Changed,
     client: Client,
     served: watch::Receiver<Served>,
     kinds: BTreeMap<Kind, Running>,
     load_timeout: Duration,
     _definitions: Task,
+}
+
+/// The changes that may give another plan.
+#[derive(Default)]
+pub struct Changed {
+    pub routes: HashSet<Id>,
+    /// Also set when a kind comes, goes, is listed again or cannot be listed.
+    pub others: bool,
+}
+
+impl Changed {
+    /// Returns whether the change may give another plan.
+    fn apply(&mut self, objects: &mut Objects, kind: Kind, change: &Change) -> bool {
+        let matters = objects.set(kind, change.key(), change.new.as_deref());
+        if matters && kind.is_route() {
+            self.routes.insert((kind, change.key()));
+        } else {
+            self.others |= matters;
+        }
+        matters
+    }
 }
 
 struct Running {
@@ -53,7 +79,8 @@ impl Gateways {
         let objects = Objects::default();
         let client = client.clone();
         let kinds = BTreeMap::new();
-        let mut gateways = Self { objects, client, served, kinds, load_timeout, _definitions };
+        let mut gateways =
+            Self { objects, changed: Changed::default(), client, served, kinds, load_timeout, _definitions };
         // The first change is the first list of the CRDs.
         gateways.changed().await;
         while !gateways.is_settled() {
@@ -102,14 +129,15 @@ impl Gateways {
     fn apply(&mut self, kind: Kind, change: Option<Change>) -> bool {
         let mut matters = change.is_none();
         if let Some(change) = change {
-            matters = self.objects.set(kind, change.key(), change.new.as_deref());
+            matters = self.changed.apply(&mut self.objects, kind, &change);
         } else if let Some(running) = self.kinds.get_mut(&kind) {
             self.objects.clear(kind);
+            self.changed.others = true;
             (running.changes, running.due) = (Some(running.cache.subscribe()), None);
         }
         for (kind, running) in &mut self.kinds {
             while let Some(change) = running.changes.as_mut().and_then(|changes| changes.try_recv().ok()) {
-                matters |= self.objects.set(*kind, change.key(), change.new.as_deref());
+                matters |= self.changed.apply(&mut self.objects, *kind, &change);
             }
         }
         matters
@@ -119,9 +147,11 @@ impl Gateways {
         tracing::warn!(kind = kind.name(), "cannot list a kind: what depends on it is not served");
         self.kinds.entry(kind).and_modify(|running| running.due = None);
         self.objects.unloaded.insert(kind);
+        self.changed.others = true;
     }
 
     fn start_and_stop(&mut self) {
+        self.changed.others = true;
         let served = self.served.borrow_and_update().clone();
         self.objects.releases = served.values().map(|(_, release)| release.clone()).collect();
         for kind in Kind::ALL {

@@ -139,20 +139,19 @@ impl<K: Cached + ?Sized> Watched<K> {
 pub struct Objects {
     pub ingresses: Ingresses,
     pub gateways: Gateways,
-    have_gateways_changed: bool,
 }
 
 pub struct Changes {
     /// Those that are or were ours, each with whether the change may give another plan.
     pub ingresses: BTreeMap<Key, bool>,
-    pub gateways: bool,
+    pub gateways: gateways::Changed,
 }
 
 impl Objects {
     /// Returns when all are loaded. `reader` reads the Gateway API's objects.
     pub async fn new(client: &Client, reader: &Client) -> Self {
         let (ingresses, gateways) = tokio::join!(Ingresses::new(client), Gateways::new(reader));
-        Self { ingresses, gateways, have_gateways_changed: false }
+        Self { ingresses, gateways }
     }
 
     /// Whether an Ingress or a Gateway of ours exists.
@@ -164,12 +163,12 @@ impl Objects {
     pub async fn changed(&mut self, includes_status: bool) {
         tokio::select! {
             () = self.ingresses.changed(includes_status) => {}
-            () = self.gateways.changed() => self.have_gateways_changed = true,
+            () = self.gateways.changed() => {}
         }
     }
 
     /// Returns the changes since the last call. They must be passed to [`Sources::plan`], if there are sources.
     pub fn take_changes(&mut self) -> Changes {
-        Changes { ingresses: self.ingresses.take_changes(), gateways: std::mem::take(&mut self.have_gateways_changed) }
+        Changes { ingresses: self.ingresses.take_changes(), gateways: std::mem::take(&mut self.gateways.changed) }
     }
 }

@@ -169,8 +169,9 @@ impl Sources {
         for (key, _) in changes.ingresses.into_iter().filter(|(_, matters)| *matters) {
             self.planner.invalidate(Read::Ingress(key));
         }
+        changes.gateways.routes.into_iter().for_each(|id| self.planner.invalidate(Read::Route(id)));
         let planned_with = Some((settings.clone(), has_cloud));
-        if changes.gateways || self.planned_with != planned_with {
+        if changes.gateways.others || self.planned_with != planned_with {
             self.planner.invalidate_all();
         }
         self.planned_with = planned_with;
@@ -203,7 +204,7 @@ impl Sources {
         let with_input = |reader: &Reader<'_>, plan: &dyn Fn(&Planner, &Input<'_>) -> Option<Draft>| {
             plan(
                 &reader.sources.planner,
-                &Input { ingresses: &[], gateways, settings, record, has_cloud, lookup: reader },
+                &Input { ingresses: &[], routes: &[], gateways, settings, record, has_cloud, lookup: reader },
             )
         };
         if self.planner.may_draft_changes() {
@@ -231,7 +232,7 @@ impl Sources {
             Read::Secret(key) => self.asked.secrets.release(&key),
             Read::ConfigMap(key) => self.asked.config_maps.release(&key),
             Read::Service(key) => _ = self.asked.services.remove(&key),
-            Read::Ingress(_) | Read::Host(_) | Read::Namespaces => {}
+            Read::Ingress(_) | Read::Route(_) | Read::Host(_) | Read::Namespaces => {}
         }
     }
 

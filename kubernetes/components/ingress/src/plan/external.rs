@@ -37,7 +37,7 @@ pub(super) fn warn(input: &Input<'_>, plan: &mut Plan) {
         }
     }
     let ingresses = input.ingresses.iter().map(|it| (("Ingress", it.namespace(), it.name()), Subject::from(&**it)));
-    let routes = plan.gateway.routes.iter();
+    let routes = plan.gateway.routes.values();
     let routes = routes.map(|(it, _)| ((it.kind.name(), &*it.key.namespace, &*it.key.name), it.subject()));
     let subjects: HashMap<_, _> = ingresses.chain(routes).collect();
     let found = found.into_iter().filter_map(|(kind, namespace, name, address)| {

@@ -43,13 +43,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// It has no routes.
     pub fn input(&self) -> Input<'_> {
         let Self { ingresses, gateways, settings, record, .. } = self;
-        Input { ingresses, gateways, settings, record, has_cloud: self.has_cloud, lookup: self }
+        Input { ingresses, routes: &[], gateways, settings, record, has_cloud: self.has_cloud, lookup: self }
     }
 
     pub fn plan(&self) -> Plan {
-        super::plan(&self.input())
+        super::plan(&Input { routes: &Vec::from_iter(self.gateways.all_routes().cloned()), ..self.input() })
     }
 }
 

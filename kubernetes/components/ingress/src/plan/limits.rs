@@ -13,7 +13,7 @@ use api_types::{
 };
 
 use super::{
-    Plan,
+    Plan, gateway,
     ingress::{BUDGET, aliases, patterns, restricted_starts},
     owners::SHARED_WITH,
 };
@@ -37,7 +37,7 @@ const MAX_SHARED_WITH_LENGTH: usize = 8192;
 const MAX_STARTS: usize = 32;
 const MAX_START_LENGTH: usize = 32;
 
-/// What a namespace's Ingresses count against its limits.
+/// What a namespace's Ingresses and routes count against its limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// In the order of [`LIMITS`].
@@ -47,6 +47,8 @@ pub struct Usage {
     pub filter_bytes: usize,
     /// The Ingresses that are over a limit. They count for nothing else.
     refused: usize,
+    /// What its routes ask for, whether they get it or not.
+    pub routes: gateway::Demand,
 }
 
 impl Usage {
@@ -64,12 +66,13 @@ impl Usage {
             pattern_bytes: operation(self.pattern_bytes, other.pattern_bytes),
             filter_bytes: operation(self.filter_bytes, other.filter_bytes),
             refused: operation(self.refused, other.refused),
+            routes: std::array::from_fn(|index| operation(self.routes[index], other.routes[index])),
         }
     }
 
     /// Whether no limit has had an effect on a plan with this usage.
     pub fn fits(&self) -> bool {
-        self.refused == 0 && self.filter_bytes <= BUDGET && self.excess().is_none()
+        self.refused == 0 && self.filter_bytes <= BUDGET && self.excess().is_none() && gateway::fits(self.routes)
     }
 
     /// Says which of the limits that refuse Ingresses it is over.

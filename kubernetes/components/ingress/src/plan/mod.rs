@@ -3,7 +3,7 @@
 //!
 //! The controller and every node run the same function. Endpoints are not part of it: a plan only names its
 //! [`backends`], so that a change of pods costs no new plan. [`parts`] calls the function for only those
-//! Ingresses that a change concerns.
+//! Ingresses and routes that a change concerns.
 //!
 //! | module | what [`plan`] uses of it |
 //! |---|---|
@@ -66,6 +66,8 @@ pub trait Lookup {
 pub struct Input<'a> {
     /// Those of our classes, the oldest first.
     pub ingresses: &'a [Arc<Ingress>],
+    /// Those of [`Self::gateways`] that are planned.
+    pub routes: &'a [Arc<gateway::Route>],
     pub gateways: &'a gateway::Objects,
     pub settings: &'a Settings,
     /// [`Plan::record`] of an earlier plan.

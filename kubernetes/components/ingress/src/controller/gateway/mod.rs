@@ -17,14 +17,17 @@ use api_types::{
     discovery::EndpointSlice,
 };
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::mpsc;
 
-use self::queue::{Caches, Statuses};
+use self::{
+    queue::{Caches, Statuses},
+    status::Desired,
+};
 use crate::{
     controller::service::SLICE_MANAGER,
     objects::Watched,
     plan::gateway::{
-        CONTROLLER, GROUP, GatewayOutcome, Kind, MANAGER, Objects, Outcome, SERVICE_MANAGER, owns, service_key,
+        CONTROLLER, GROUP, GatewayOutcome, Id, Kind, MANAGER, Objects, Outcome, SERVICE_MANAGER, owns, service_key,
     },
 };
 
@@ -43,7 +46,10 @@ type Applied = HashMap<(&'static str, Key), (Value, Str)>;
 pub struct Writer {
     client: Client,
     /// The caches that the task of [`queue::run`] reads.
-    queue: Option<(Caches, watch::Sender<Arc<Statuses>>)>,
+    queue: Option<(Caches, mpsc::UnboundedSender<Vec<Id>>)>,
+    statuses: Statuses,
+    /// The objects in `statuses` that are not routes. Each sync makes their statuses again.
+    others: Vec<Id>,
     /// Present from the first Gateway on.
     own: Option<(Watched<Service>, Watched<EndpointSlice>)>,
     applied: Applied,
@@ -51,7 +57,14 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(client: Client) -> Self {
-        Self { client, queue: None, own: None, applied: HashMap::new() }
+        Self {
+            client,
+            queue: None,
+            statuses: Statuses::default(),
+            others: Vec::new(),
+            own: None,
+            applied: HashMap::new(),
+        }
     }
 
     /// Waits for a change of a Gateway's Service or EndpointSlice.
@@ -64,7 +77,8 @@ impl Writer {
     }
 
     /// A write that is rejected does not hold up the others. The first error is returned. Statuses follow later.
-    pub async fn sync(&mut self, cluster: Cluster<'_>, outcome: Outcome) -> Result<(), Error> {
+    /// `routes` are those whose outcome may have changed since the last call, and `None` stands for all.
+    pub async fn sync(&mut self, cluster: Cluster<'_>, outcome: &Outcome, routes: Option<&[Id]>) -> Result<(), Error> {
         let objects = cluster.objects;
         let mut results = Vec::new();
         // Without these, the Services would lose ports and the statuses their entries.
@@ -82,7 +96,7 @@ impl Writer {
                 Some(tokio::join!(Watched::new(self.client.informer()), Watched::selected(&self.client, slices)));
         }
         let classes = objects.classes.values().filter(|class| class.spec.controller_name == CONTROLLER);
-        let mut statuses: Statuses = classes.map(|class| status::class(class, &objects.releases)).collect();
+        let mut statuses = Vec::from_iter(classes.map(|class| status::class(class, &objects.releases)));
         let mut earlier = std::mem::take(&mut self.applied);
         for gateway in &outcome.gateways {
             let written = self.write_service(gateway, cluster.nodes, &mut earlier).await;
@@ -106,9 +120,16 @@ impl Writer {
         if !cluster.caches.iter().any(|(kind, ..)| *kind == Kind::Gateway) {
             results.push(self.delete_orphans().await);
         }
-        statuses.extend(outcome.routes.into_iter().map(|(route, parents)| status::route(&route, parents)));
-        statuses.extend(outcome.policies.into_values().map(status::policy));
-        self.publish(cluster.caches, Arc::new(statuses));
+        statuses.extend(outcome.policies.values().map(status::policy));
+        let mut outdated = std::mem::replace(&mut self.others, statuses.iter().map(|(id, _)| id.clone()).collect());
+        if let Some(routes) = routes {
+            outdated.extend_from_slice(routes);
+            statuses.extend(routes.iter().filter_map(|id| outcome.routes.get(id)).map(status::route));
+        } else {
+            outdated = self.statuses.lock().keys().cloned().collect();
+            statuses.extend(outcome.routes.values().map(status::route));
+        }
+        self.publish(cluster.caches, outdated, statuses.into_iter().collect());
         results.into_iter().collect()
     }
 
@@ -132,14 +153,24 @@ impl Writer {
         Ok(())
     }
 
-    fn publish(&mut self, caches: Caches, statuses: Arc<Statuses>) {
+    /// Replaces the `outdated` statuses with the `new` ones.
+    fn publish(&mut self, caches: Caches, mut outdated: Vec<Id>, new: HashMap<Id, Desired>) {
+        let mut statuses = self.statuses.lock();
+        outdated.retain(|id| !new.contains_key(id) && statuses.remove(id).is_some());
+        for (id, status) in new {
+            if statuses.get(&id) != Some(&status) {
+                outdated.push(id.clone());
+                statuses.insert(id, status);
+            }
+        }
+        drop(statuses);
         let addresses = |caches: &Caches| Vec::from_iter(caches.iter().map(|(.., cache)| Arc::as_ptr(cache)));
         match &self.queue {
-            Some((known, updates)) if addresses(known) == addresses(&caches) => drop(updates.send_replace(statuses)),
+            Some((known, updates)) if addresses(known) == addresses(&caches) => drop(updates.send(outdated)),
             _ if caches.is_empty() => self.queue = None,
             _ => {
-                let (updates, receiver) = watch::channel(statuses);
-                host::task::spawn(queue::run(self.client.clone(), caches.clone(), receiver));
+                let (updates, receiver) = mpsc::unbounded_channel();
+                host::task::spawn(queue::run(self.client.clone(), caches.clone(), self.statuses.clone(), receiver));
                 self.queue = Some((caches, updates));
             }
         }

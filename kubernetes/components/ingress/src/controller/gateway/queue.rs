@@ -7,27 +7,27 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Cache, Client, Error, Key, Resource};
+use api_client::{Cache, Client, Error, Resource};
 use api_types::Time;
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
-    sync::watch,
+    sync::mpsc,
     time::{Instant, sleep_until},
 };
 
 use super::status::{self, Desired};
-use crate::plan::gateway::Kind;
+use crate::plan::gateway::{Id, Kind};
 
 const AT_ONCE: usize = 8;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 pub type Caches = Vec<(Kind, Resource, Arc<Cache>)>;
-type Id = (Kind, Key);
-pub type Statuses = HashMap<Id, Desired>;
+pub type Statuses = Arc<Mutex<HashMap<Id, Desired>>>;
 
-/// Runs until the sender is dropped.
-pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Arc<Statuses>>) {
+/// Runs until the sender is dropped. `updates` names the entries of `statuses` that have changed.
+pub async fn run(client: Client, caches: Caches, statuses: Statuses, mut updates: mpsc::UnboundedReceiver<Vec<Id>>) {
     let changes = caches.iter().filter(|(kind, ..)| *kind != Kind::ReferenceGrant).map(|(kind, _, cache)| {
         let kind = *kind;
         let mut changes = cache.subscribe();
@@ -38,7 +38,6 @@ pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Ar
         let (_, resource, cache) = caches.iter().find(|(other, ..)| other == kind)?;
         Some((resource, cache.by_key(key)?))
     };
-    let mut statuses = updates.borrow_and_update().clone();
     let mut queue = BTreeSet::new();
     let mut failed = BTreeSet::new();
     let mut retry_at = Instant::now();
@@ -46,11 +45,9 @@ pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Ar
         let mut changed = Vec::new();
         tokio::select! {
             biased;
-            updated = updates.changed() => {
-                let Ok(()) = updated else { return };
-                let old = std::mem::replace(&mut statuses, updates.borrow_and_update().clone());
-                let is_changed = |id: &&Id| old.get(id) != statuses.get(id);
-                changed.extend(old.keys().chain(statuses.keys()).filter(is_changed).cloned());
+            updated = updates.recv() => {
+                let Some(ids) = updated else { return };
+                changed = ids;
             }
             Some(id) = changes.next() => changed.push(id),
             // No event says when the API server will accept a write that it has rejected.
@@ -70,7 +67,7 @@ pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Ar
             && let Some((.., id)) = queue.pop_last()
         {
             if let Some((resource, stored)) = find(&id).filter(|_| !ids.contains(&id))
-                && let Some(status) = status::merge(id.0, &stored, statuses.get(&id), &now)
+                && let Some(status) = status::merge(id.0, &stored, statuses.lock().get(&id), &now)
             {
                 writes.push(write(&client, resource, stored, status));
                 ids.push(id);

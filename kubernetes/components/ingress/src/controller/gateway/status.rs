@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::{class, service::Address};
 use crate::plan::gateway::{
-    CONTROLLER, Fault, GROUP, GatewayOutcome, Kind, ListenerOutcome, Listeners, MAX_ANCESTORS, Object, ParentOutcome,
-    PolicyOutcome, types::ClassSpec,
+    CONTROLLER, Fault, GROUP, GatewayOutcome, Id, Kind, ListenerOutcome, Listeners, MAX_ANCESTORS, Object,
+    ParentOutcome, PolicyOutcome, Route, types::ClassSpec,
 };
 
 /// The conditions that we write. Others may add their own.
@@ -40,14 +40,14 @@ enum Part {
 }
 
 impl Desired {
-    fn new<S>(object: &Object<S>, part: Part) -> ((Kind, Key), Self) {
+    fn new<S>(object: &Object<S>, part: Part) -> Entry {
         let uid = object.metadata.uid.clone();
         let generation = object.metadata.generation;
-        ((object.kind, object.key.clone()), Self { uid, generation, part })
+        (object.id(), Self { uid, generation, part })
     }
 }
 
-pub type Entry = ((Kind, Key), Desired);
+pub type Entry = (Id, Desired);
 
 fn condition(kind: &str, is_true: bool, reason: &str, message: &str) -> Value {
     let message: String = message.chars().take(1024).collect();
@@ -72,14 +72,14 @@ pub fn class(class: &Object<ClassSpec>, releases: &BTreeSet<String>) -> Entry {
     Desired::new(class, Part::Whole(status.into()))
 }
 
-pub fn route<S>(route: &Object<S>, parents: Vec<ParentOutcome>) -> Entry {
-    Desired::new(route, Part::Parents(parents))
+pub fn route((route, parents): &(Arc<Route>, Vec<ParentOutcome>)) -> Entry {
+    Desired::new(route, Part::Parents(parents.clone()))
 }
 
-pub fn policy(outcome: PolicyOutcome) -> Entry {
+pub fn policy(outcome: &PolicyOutcome) -> Entry {
     let conditions =
         [unless("Accepted", outcome.rejected.as_ref()), unless("ResolvedRefs", outcome.unresolved.as_ref())];
-    Desired::new(&outcome.policy, Part::Ancestors(outcome.ancestors, json!(conditions)))
+    Desired::new(&outcome.policy, Part::Ancestors(outcome.ancestors.clone(), json!(conditions)))
 }
 
 fn is_valid(listener: &ListenerOutcome) -> bool {

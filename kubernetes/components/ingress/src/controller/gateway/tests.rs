@@ -19,8 +19,7 @@ fn a_routes_status_keeps_other_entries_in_place_and_settles() {
     let mut cluster = cluster();
     gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
     route(&mut cluster, "a/r", "a/g", &[]);
-    let (route, parents) = cluster.plan().gateway.routes.remove(0);
-    let (_, desired) = status::route(&route, parents);
+    let (_, desired) = status::route(cluster.plan().gateway.routes.values().next().unwrap());
     let other = json!({"controllerName": "example.org/other", "parentRef": {"name": "x"}, "future": 1});
     let mut stored = object("a/r", json!({"parentRefs": [{"name": "g"}]}));
     stored["status"] = json!({"parents": [{"controllerName": CONTROLLER, "parentRef": {"name": "gone"}}, other]});
@@ -140,11 +139,11 @@ async fn the_status_of_the_route_that_changed_last_is_written_first() {
     })));
     let resource = Kind::HttpRoute.resource("v1");
     let cache = Arc::new(Cache::start(client.clone(), resource.clone(), Selection::all()));
-    let statuses = cluster.plan().gateway.routes.into_iter().map(|(route, parents)| status::route(&route, parents));
+    let statuses = cluster.plan().gateway.routes.values().map(status::route).collect();
     let mut writer = Writer::new(client);
     let paths = async {
         cache.synced().await;
-        writer.publish(vec![(Kind::HttpRoute, resource, cache)], Arc::new(statuses.collect()));
+        writer.publish(vec![(Kind::HttpRoute, resource, cache)], Vec::new(), statuses);
         let mut paths = Vec::new();
         while paths.len() < 100 {
             paths.extend(written.recv().await);
@@ -209,7 +208,7 @@ async fn only_the_gateways_services_go_with_their_definition() {
         let mut writer = Writer::new(client.clone());
         writer.own = Some(tokio::join!(Watched::new(client.informer()), Watched::new(client.informer())));
         let cluster = Cluster { caches: Vec::new(), objects: &Objects::default(), nodes: &[], published: &[] };
-        writer.sync(cluster, Outcome::default()).await.unwrap();
+        writer.sync(cluster, &Outcome::default(), None).await.unwrap();
         assert_eq!(Vec::from_iter(deleted.try_iter()), expected);
     }
 }

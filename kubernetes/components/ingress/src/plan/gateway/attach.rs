@@ -17,6 +17,7 @@ pub struct Attached<'a> {
     pub gateways: Vec<Entry<'a>>,
     /// The routes with a parent of ours, by precedence.
     pub routes: Vec<(&'a Arc<Route>, Vec<Attachment<'a>>)>,
+    pub usage: Usage<'a>,
 }
 
 /// Indexes of a Gateway, of one of its parents, and of a listener of that.
@@ -35,7 +36,7 @@ impl<'a> Attached<'a> {
         let mut usage = Usage::default();
         let mut gateways = listeners::select(input, &mut usage);
         if gateways.is_empty() {
-            return Self { gateways, routes: Vec::new() };
+            return Self { gateways, routes: Vec::new(), usage };
         }
         let mut parents = HashMap::new();
         for (gateway, entry) in gateways.iter().enumerate() {
@@ -44,8 +45,8 @@ impl<'a> Attached<'a> {
                     .insert((object.kind, object.key.namespace.as_str(), object.key.name.as_str()), (gateway, parent));
             }
         }
-        let mut all: Vec<_> = input.gateways.routes.values().flat_map(|routes| routes.values()).collect();
-        all.sort_by_key(|route| route.precedence());
+        let mut all = Vec::from_iter(input.routes);
+        all.sort_by_key(|route| (route.precedence(), route.kind));
         let mut routes = Vec::new();
         let mut counted_hosts = HashSet::new();
         for route in all {
@@ -89,7 +90,7 @@ impl<'a> Attached<'a> {
                 routes.push((route, attachments));
             }
         }
-        Self { gateways, routes }
+        Self { gateways, routes, usage }
     }
 }
 

@@ -28,13 +28,12 @@ pub fn keep_hosts(input: &Input<'_>, attached: &Attached<'_>, claims: &mut Vec<C
     }
 }
 
-/// Returns at least the hosts that Gateways may serve, claim or keep, or `None` if that may be any recorded one.
-pub fn named_hosts(objects: &Objects) -> Option<impl Iterator<Item = &String>> {
+/// Returns the hosts that Gateways may serve, claim or keep without a route, or `None` if that may be any recorded one.
+pub fn listener_hosts(objects: &Objects) -> Option<impl Iterator<Item = &String>> {
     let parents = || objects.gateways.values().chain(objects.listener_sets.values());
     let of_listeners = parents().flat_map(|parent| &parent.spec.listeners).map(|listener| &listener.hostname);
-    let of_routes = objects.routes.values().flat_map(|routes| routes.values()).flat_map(|route| &route.spec.hostnames);
     let are_known = objects.unloaded.is_empty() && parents().all(|parent| parent.unreadable.is_none());
-    are_known.then(|| of_listeners.chain(of_routes))
+    are_known.then_some(of_listeners)
 }
 
 /// Lets the empty sites of kept wildcards stand for any number of labels, as the Gateway's did.
@@ -121,7 +120,7 @@ impl<'a> Named<'a> {
                 self.add_listener(spec, namespace);
             }
         }
-        for route in objects.routes.values().flat_map(|routes| routes.values()) {
+        for route in input.routes {
             let parent = |to: &types::Reference| parents.get(&(to.parent_kind()?, to.key(&route.key.namespace)));
             for &(_, namespace) in route.spec.parent_refs.iter().filter_map(parent) {
                 self.add_hosts(&route.spec.hostnames, namespace);

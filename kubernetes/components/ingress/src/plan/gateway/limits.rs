@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::Fault;
+use crate::plan::Plan;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Limit {
@@ -18,13 +19,35 @@ pub enum Limit {
     HostBytes,
 }
 
+/// The limits that a namespace's routes share.
+const OF_ROUTES: [Limit; 3] = [Limit::RouteBytes, Limit::Comparisons, Limit::HostBytes];
+
+/// Amounts in the order of [`OF_ROUTES`].
+pub type Demand = [usize; 3];
+
+pub fn fits(demand: Demand) -> bool {
+    OF_ROUTES.into_iter().zip(demand).all(|(limit, amount)| limit.take(&mut 0, amount).is_ok())
+}
+
 #[derive(Default)]
-pub struct Usage<'a>(HashMap<(&'a str, Limit), usize>);
+pub struct Usage<'a> {
+    granted: HashMap<(&'a str, Limit), usize>,
+    demands: HashMap<&'a str, Demand>,
+}
 
 impl<'a> Usage<'a> {
     /// Counts the amount if it fits.
     pub fn take(&mut self, namespace: &'a str, limit: Limit, amount: usize) -> Result<(), Fault> {
-        limit.take(self.0.entry((namespace, limit)).or_default(), amount)
+        if let Some(index) = OF_ROUTES.iter().position(|other| *other == limit) {
+            self.demands.entry(namespace).or_default()[index] += amount;
+        }
+        limit.take(self.granted.entry((namespace, limit)).or_default(), amount)
+    }
+
+    pub fn report(self, plan: &mut Plan) {
+        for (namespace, demand) in self.demands {
+            plan.usage.entry(namespace.to_owned()).or_default().routes = demand;
+        }
     }
 }
 

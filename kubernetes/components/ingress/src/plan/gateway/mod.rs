@@ -30,10 +30,12 @@ pub mod types;
 
 pub use self::{
     attach::Attached,
-    kept::{keep_hosts, named_hosts},
+    kept::{keep_hosts, listener_hosts},
+    limits::{Demand, fits},
     objects::*,
     outcome::*,
     references::Bundles,
+    rules::backends_of,
     service::*,
     shared::claims,
 };
@@ -50,7 +52,8 @@ pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mu
     if !input.gateways.is_used() {
         return;
     }
-    let Attached { mut gateways, routes } = attached;
+    let Attached { mut gateways, routes, usage } = attached;
+    usage.report(plan);
     let mut sites = Sites::new(Shared::new(input, owners));
     let mut backends = Backends::new(input);
     let mut certificates = Vec::new();
@@ -101,7 +104,7 @@ pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mu
             let dropped = dropped.filter(|_| rejected.is_none());
             parents.push(ParentOutcome { index, rejected, unresolved: compiled.unresolved.clone(), dropped });
         }
-        plan.gateway.routes.push((route.clone(), parents));
+        plan.gateway.routes.insert(route.id(), (route.clone(), parents));
     }
     sites.shared.warn_ingresses(input, plan);
     sites.finish(plan);

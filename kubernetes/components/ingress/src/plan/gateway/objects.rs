@@ -67,6 +67,10 @@ impl Kind {
         self.names().0
     }
 
+    pub fn is_route(self) -> bool {
+        matches!(self, Self::HttpRoute | Self::GrpcRoute | Self::TlsRoute | Self::TcpRoute)
+    }
+
     /// Its CRD is named `{plural}.{GROUP}`.
     pub fn plural(self) -> &'static str {
         self.names().1
@@ -82,6 +86,8 @@ impl Kind {
         }
     }
 }
+
+pub type Id = (Kind, Key);
 
 #[derive(Debug)]
 pub struct Object<S> {
@@ -123,6 +129,10 @@ impl<S: DeserializeOwned + Default> Object<S> {
 }
 
 impl<S> Object<S> {
+    pub fn id(&self) -> Id {
+        (self.kind, self.key.clone())
+    }
+
     /// Conflicts go to the older object, and then to the first by name.
     pub(crate) fn precedence(&self) -> (Option<Time>, &Key) {
         (self.metadata.creation_timestamp, &self.key)
@@ -150,7 +160,7 @@ pub struct Objects {
     pub classes: ByKey<ClassSpec>,
     pub gateways: ByKey<GatewaySpec>,
     pub listener_sets: ByKey<GatewaySpec>,
-    pub routes: BTreeMap<Kind, ByKey<RouteSpec>>,
+    routes: BTreeMap<Kind, ByKey<RouteSpec>>,
     grants: ByKey<GrantSpec>,
     /// The index of `grants`, built when a plan first needs it after a change.
     granted: OnceLock<Grants>,
@@ -211,10 +221,24 @@ impl Objects {
         (class.spec.controller_name == CONTROLLER).then_some(class)
     }
 
-    /// The number of Gateways, ListenerSets, routes and policies, each of which a plan looks at.
+    pub fn route(&self, (kind, key): &Id) -> Option<&Arc<Route>> {
+        self.routes.get(kind)?.get(key)
+    }
+
+    pub fn all_routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.routes.values().flat_map(BTreeMap::values)
+    }
+
+    /// The Services that a BackendTLSPolicy names.
+    pub fn secured_services(&self) -> impl Iterator<Item = Key> {
+        self.policies.values().flat_map(|policy| {
+            policy.spec.target_refs.iter().map(|target| Key::new(&policy.key.namespace, &target.name))
+        })
+    }
+
+    /// The number of Gateways, ListenerSets and policies, each of which every plan looks at.
     pub fn count(&self) -> usize {
-        let routes: usize = self.routes.values().map(BTreeMap::len).sum();
-        self.gateways.len() + self.listener_sets.len() + routes + self.policies.len()
+        self.gateways.len() + self.listener_sets.len() + self.policies.len()
     }
 
     /// Whether a Gateway of ours exists.

@@ -8,7 +8,7 @@ use std::{
 
 use api_client::Key;
 
-use super::{Gateway, Kind, Policy, Route};
+use super::{Gateway, Id, Kind, Policy, Route};
 
 /// The API's limit on the ancestors of a policy.
 pub const MAX_ANCESTORS: usize = 16;
@@ -30,9 +30,16 @@ impl Fault {
 pub struct Outcome {
     pub gateways: Vec<GatewayOutcome>,
     /// Those with a parent of ours.
-    pub routes: Vec<(Arc<Route>, Vec<ParentOutcome>)>,
+    pub routes: BTreeMap<Id, (Arc<Route>, Vec<ParentOutcome>)>,
     /// With the Gateways that have a route to one of the policy's Services.
     pub policies: BTreeMap<Key, PolicyOutcome>,
+}
+
+impl Outcome {
+    /// Those of all Gateways and ListenerSets.
+    pub fn listeners(&mut self) -> impl Iterator<Item = &mut ListenerOutcome> {
+        self.gateways.iter_mut().flat_map(|it| &mut it.parents).flat_map(|it| &mut it.listeners)
+    }
 }
 
 pub struct GatewayOutcome {

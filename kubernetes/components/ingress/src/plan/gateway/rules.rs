@@ -57,10 +57,14 @@ pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>,
 
 /// Only checks the route's references.
 pub fn references(route: &Route, backends: &mut Backends<'_>, plan: &mut Plan) -> Compiled {
-    let direct = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|backend| &backend.to);
-    let mirrors = all_filters(route).filter_map(|filter| Some(&filter.request_mirror.as_ref()?.backend_ref));
-    let unresolved = direct.chain(mirrors).find_map(|to| backends.resolve(route, to, None, plan).err());
+    let unresolved = backends_of(route).find_map(|to| backends.resolve(route, to, None, plan).err());
     Compiled { unresolved: unresolved.or_else(|| extension(route)), ..Compiled::default() }
+}
+
+/// Also those of its mirrors.
+pub fn backends_of(route: &Route) -> impl Iterator<Item = &Reference> {
+    let direct = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|backend| &backend.to);
+    direct.chain(all_filters(route).filter_map(|filter| Some(&filter.request_mirror.as_ref()?.backend_ref)))
 }
 
 fn all_filters(route: &Route) -> impl Iterator<Item = &types::Filter> {

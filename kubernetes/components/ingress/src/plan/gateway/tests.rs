@@ -91,7 +91,7 @@ fn reason(fault: &Option<Fault>) -> &str {
 }
 
 fn parent<'a>(plan: &'a Plan, name: &str) -> &'a ParentOutcome {
-    &plan.gateway.routes.iter().find(|(route, _)| route.key == key(name)).unwrap().1[0]
+    &plan.gateway.routes.values().find(|(route, _)| route.key == key(name)).unwrap().1[0]
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn a_rejected_route_has_its_references_checked_but_no_pattern_compiled() {
     route_of(&mut cluster, Kind::HttpRoute, "b/r", "a/g", &["b.test"], rules);
     let plan = cluster.plan();
     assert_eq!(reason(&parent(&plan, "b/r").unresolved), "BackendNotFound");
-    assert!(plan.gateway.routes[0].0.spec.rules[0].matches[0].checked.get().is_none());
+    assert!(plan.gateway.routes.values().next().unwrap().0.spec.rules[0].matches[0].checked.get().is_none());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use api_client::Key;
 
 use crate::{
     config::{Config, SiteKey, Update},
-    plan::{Plan, Problem},
+    plan::{Plan, Problem, gateway},
 };
 
 /// Names what a plan has any number of. The rest of a plan is the same in all parts.
@@ -17,6 +17,8 @@ pub enum Entry {
     Authority(String),
     Backend(String),
     Served(Key),
+    /// The outcome of a Gateway API route.
+    Route(gateway::Id),
     Owner(String),
     Problem(Box<Problem>),
     /// An automatic certificate.
@@ -28,6 +30,7 @@ impl Entry {
         let mut entries = Self::of_config(&plan.config);
         entries.extend(plan.backends.keys().cloned().map(Self::Backend));
         entries.extend(plan.served.iter().cloned().map(Self::Served));
+        entries.extend(plan.gateway.routes.keys().cloned().map(Self::Route));
         entries.extend(plan.owners.keys().cloned().map(Self::Owner));
         entries.extend(plan.problems.iter().cloned().map(Box::new).map(Self::Problem));
         entries.extend(plan.acme.wanted.keys().cloned().map(Self::Order));
@@ -60,6 +63,8 @@ pub struct Differences {
     pub problems: bool,
     /// The Ingresses that are newly served, or no longer.
     pub served: BTreeSet<Key>,
+    /// The routes that were planned or have lost their outcome.
+    pub routes: Vec<gateway::Id>,
 }
 
 impl Change {
@@ -101,11 +106,13 @@ impl Change {
             orders: written.acme.wanted.iter().any(|(name, wanted)| plan.acme.wanted.get(name) != Some(wanted)),
             problems: !written.problems.is_empty(),
             served: written.served.difference(&plan.served).cloned().collect(),
+            routes: written.gateway.routes.keys().cloned().collect(),
         };
         for entry in &self.removed {
             match entry {
                 Entry::Site(_) | Entry::Certificate(_) => differences.certificates = true,
                 Entry::Served(key) => _ = differences.served.insert(key.clone()),
+                Entry::Route(id) => differences.routes.push(id.clone()),
                 Entry::Owner(_) => differences.owners = true,
                 Entry::Problem(_) => differences.problems = true,
                 Entry::Order(_) => differences.orders = true,
@@ -130,6 +137,7 @@ impl Plan {
                 Entry::Certificate(name) => _ = self.running_out.remove(name),
                 Entry::Backend(name) => _ = self.backends.remove(name),
                 Entry::Served(key) => _ = self.served.remove(key),
+                Entry::Route(id) => _ = self.gateway.routes.remove(id),
                 Entry::Owner(host) => _ = self.owners.remove(host),
                 Entry::Problem(problem) => _ = cured.insert(&**problem),
                 Entry::Order(name) => _ = self.acme.wanted.remove(name),
@@ -157,7 +165,9 @@ impl Plan {
         self.acme.wanted.extend(acme.wanted);
         self.acme.authority = acme.authority;
         self.published = published;
-        self.gateway = gateway;
+        self.gateway.routes.extend(gateway.routes);
+        self.gateway.gateways = gateway.gateways;
+        self.gateway.policies = gateway.policies;
     }
 }
 

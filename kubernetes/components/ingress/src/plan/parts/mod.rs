@@ -1,6 +1,6 @@
 //! Plans again only what a change concerns.
 //!
-//! Ingresses that name different hosts have no effect on each other. So they are divided into parts of a few, each
+//! Ingresses and routes that name different hosts have no effect on each other. So they are divided into parts, each
 //! part is given to [`plan`] together with what is [`Common`] to all, and the cluster's plan is the union of the
 //! results. A part is planned again when something changes that it has [`Read`].
 //!
@@ -8,11 +8,12 @@
 //! common: *.shop.test, the Gateways    part 1: a.test, b.test    part 2: c.test    ...
 //! ```
 //!
-//! All is planned again when something common changes. A namespace's limits make its Ingresses depend on each other,
+//! All is planned again when something common changes. A namespace's limits make its objects depend on each other,
 //! so there is only one part while any namespace is over one.
 
 mod change;
 mod common;
+mod member;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -27,14 +28,15 @@ use api_types::networking::Ingress;
 
 use self::{
     change::Entry,
-    common::{Common, Member, PartSize},
+    common::{Common, PartSize},
+    member::Member,
     read::Recorder,
 };
 pub use self::{
     change::{Change, Differences},
     read::Read,
 };
-use super::{Input, Plan, limits::Usage, plan};
+use super::{Input, Plan, gateway::Route, limits::Usage, plan};
 use crate::pattern;
 
 /// The Ingresses of our classes. They take the place of [`Input::ingresses`].
@@ -55,6 +57,8 @@ pub struct Planner {
     writers: HashMap<Entry, usize>,
     /// Of the common objects and all parts. It counts a pattern once for each part that has it.
     usage: Usages,
+    /// For each listener, the number of routes in all parts, without the common ones.
+    attached: Vec<usize>,
     record_text: String,
     record: Record,
     changed: HashSet<Read>,
@@ -64,18 +68,20 @@ pub struct Planner {
 /// The smallest part comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PartId {
-    ingresses: usize,
+    members: usize,
     serial: u64,
 }
 
 #[derive(Default)]
 struct Part {
     /// Without the common ones.
-    ingresses: Vec<Key>,
+    members: Vec<Read>,
     reads: HashSet<Read>,
     entries: Vec<Entry>,
     /// What it adds to that of the common objects.
     usage: Usages,
+    /// For each listener, the number of its own routes.
+    attached: Vec<usize>,
 }
 
 /// Planned parts that have no effect until they are committed, because a lookup may turn out not to be loaded.
@@ -101,7 +107,7 @@ impl Planner {
         self.changed.insert(read);
     }
 
-    /// For a change that no [`Read`] stands for: the settings, the Gateway API's objects and the time.
+    /// For a change that no [`Read`] stands for: the settings, the time, and Gateway API's objects other than routes.
     pub fn invalidate_all(&mut self) {
         self.has_all_changed = true;
     }
@@ -133,26 +139,24 @@ impl Planner {
             return None;
         }
         let mut replaced = BTreeSet::new();
-        let mut keys = BTreeSet::new();
+        let mut members = BTreeMap::new();
+        let find = |id| Some((id, Member::find(id, ingresses, input.gateways)?));
         for read in &self.changed {
             replaced.extend(self.readers_of(read));
-            if let Read::Ingress(key) = read
-                && let Some(ingress) = ingresses.get(key)
-            {
-                let member = Member::new(ingress);
+            if let Some((id, member)) = find(read) {
                 if !self.common.leaves_out(&member) {
                     return None;
                 }
                 replaced.extend(member.reads().flat_map(|read| self.readers_of(&read)));
-                keys.insert(key);
+                members.insert(id, member);
             }
         }
-        let remaining = |id: &PartId| self.parts[id].ingresses.iter().filter(move |key| ingresses.contains_key(key));
-        keys.extend(replaced.iter().flat_map(remaining));
-        // New Ingresses fill up the smallest part. It also gives a change without any Ingress a plan.
-        if replaced.is_empty() || keys.is_empty() {
+        let remaining = |id: &PartId| self.parts[id].members.iter().filter_map(find);
+        members.extend(replaced.iter().flat_map(remaining));
+        // New members fill up the smallest part. It also gives a change without any member a plan.
+        if replaced.is_empty() || members.is_empty() {
             let smallest = self.parts.keys().find(|id| !replaced.contains(id))?;
-            keys.extend(remaining(smallest));
+            members.extend(remaining(smallest));
             replaced.insert(*smallest);
         }
         // What all parts have read may have changed the usage of the common objects.
@@ -164,13 +168,13 @@ impl Planner {
             let total = usage.entry(namespace.clone()).or_insert_with(|| self.usage_of(namespace));
             *total = total.minus(*freed);
         }
-        let groups = common::groups(keys.into_iter().map(|key| Member::new(&ingresses[key])).collect());
+        let groups = common::groups(members.into_values().collect());
         let parts =
             self.plan_parts(input, &self.common, self.common.pack(groups, self.part_size), &mut usage, &self.usage)?;
         Some(Draft { common: None, replaced, parts, usage })
     }
 
-    /// Divides the Ingresses anew, and plans all parts.
+    /// Divides the members anew, and plans all parts.
     pub fn draft_all(&self, input: &Input<'_>, ingresses: &Ingresses) -> Draft {
         self.draft_divided(input, ingresses).unwrap_or_else(|| Self::draft_undivided(input, ingresses))
     }
@@ -185,7 +189,7 @@ impl Planner {
         if members.len() < 2 {
             return None;
         }
-        common.usage = self.plan_part(input, &common, &[]).1.usage;
+        common.set_plan(self.plan_part(input, &common, &[]).1);
         let mut usage = common.usage.clone();
         if !usage.values().all(Usage::fits) {
             return None;
@@ -196,7 +200,8 @@ impl Planner {
 
     /// Plans everything as one part, so that lookups are made in the order of the Ingresses' age.
     pub fn draft_undivided(input: &Input<'_>, ingresses: &Ingresses) -> Draft {
-        let (part, plan) = record_plan(input, ingresses.values().cloned().collect());
+        let routes = Vec::from_iter(input.gateways.all_routes().cloned());
+        let (part, plan) = record_plan(input, ingresses.values().cloned().collect(), &routes);
         let usage = plan.usage.clone();
         Draft { common: Some(Common::default()), replaced: BTreeSet::new(), parts: vec![(part, plan)], usage }
     }
@@ -213,7 +218,10 @@ impl Planner {
     ) -> Option<Vec<(Part, Plan)>> {
         let mut planned = Vec::new();
         for members in parts {
-            let (part, plan) = self.plan_part(input, common, &members);
+            let (part, mut plan) = self.plan_part(input, common, &members);
+            if !common.agrees_with(&mut plan) {
+                return None;
+            }
             for (namespace, added) in &part.usage {
                 let start = before.get(namespace).copied().unwrap_or_default();
                 let total = totals.entry(namespace.clone()).or_insert(start);
@@ -231,9 +239,18 @@ impl Planner {
         let hosts: BTreeSet<&String> = members.iter().flat_map(Member::hosts).collect();
         let mut record = common.record.clone();
         record.extend(hosts.into_iter().filter_map(|host| self.record.get(host)).map(String::as_str));
-        let ingresses = common.ingresses.values().chain(members.iter().map(|member| member.ingress));
-        let (mut part, plan) = record_plan(&Input { record: &record, ..*input }, ingresses.cloned().collect());
-        part.ingresses = members.iter().map(Member::key).collect();
+        let mut ingresses = Vec::from_iter(common.ingresses.values().cloned());
+        let mut routes = Vec::from_iter(common.routes.values().cloned());
+        for member in members {
+            match *member {
+                Member::Ingress(ingress, _) => ingresses.push(ingress.clone()),
+                Member::Route(route) => routes.push(route.clone()),
+            }
+        }
+        let (mut part, mut plan) = record_plan(&Input { record: &record, ..*input }, ingresses, &routes);
+        part.members = members.iter().map(Member::id).collect();
+        let listeners = plan.gateway.listeners().zip(&common.listeners);
+        part.attached = listeners.map(|(it, (common, _))| it.attached_routes.saturating_sub(*common)).collect();
         part.reads.extend(members.iter().flat_map(Member::reads));
         for (namespace, usage) in &plan.usage {
             let own = usage.minus(common.usage.get(namespace).copied().unwrap_or_default());
@@ -260,6 +277,7 @@ impl Planner {
         let mut change = Change { is_complete: draft.common.is_some(), ..Change::default() };
         let mut earlier = HashMap::new();
         if let Some(common) = draft.common {
+            self.attached = vec![0; common.listeners.len()];
             self.common = common;
             self.parts.clear();
             self.readers.clear();
@@ -276,6 +294,10 @@ impl Planner {
         for id in draft.replaced {
             self.remove_part(id, &mut change.removed, &mut unread);
         }
+        let totals = self.common.listeners.iter().zip(&self.attached).map(|((common, _), own)| common + own);
+        for (listener, total) in change.written.gateway.listeners().zip(totals) {
+            listener.attached_routes = total;
+        }
         for (namespace, usage) in draft.usage {
             if usage == Usage::default() {
                 self.usage.remove(&namespace);
@@ -291,8 +313,9 @@ impl Planner {
 
     /// Leaves `plan` only the problems that no other part has.
     fn add_part(&mut self, mut part: Part, plan: &mut Plan) {
-        let id = PartId { ingresses: part.ingresses.len(), serial: self.next_serial };
+        let id = PartId { members: part.members.len(), serial: self.next_serial };
         self.next_serial += 1;
+        self.attached.iter_mut().zip(&part.attached).for_each(|(total, own)| *total += own);
         for read in &part.reads {
             self.readers.entry(read.clone()).or_default().insert(id);
         }
@@ -306,6 +329,7 @@ impl Planner {
 
     fn remove_part(&mut self, id: PartId, removed: &mut Vec<Entry>, unread: &mut Vec<Read>) {
         let part = self.parts.remove(&id).expect("a draft is committed before the next one is made");
+        self.attached.iter_mut().zip(&part.attached).for_each(|(total, own)| *total -= own);
         for read in part.reads {
             let readers = self.readers.get_mut(&read).expect("the part is one of them");
             readers.remove(&id);
@@ -326,9 +350,9 @@ impl Planner {
 }
 
 /// The part has only the plan's lookups.
-fn record_plan(input: &Input<'_>, mut ingresses: Vec<Arc<Ingress>>) -> (Part, Plan) {
+fn record_plan(input: &Input<'_>, mut ingresses: Vec<Arc<Ingress>>, routes: &[Arc<Route>]) -> (Part, Plan) {
     ingresses.sort_by(|one, other| common::age(one).cmp(&common::age(other)));
     let recorder = Recorder::new(input.lookup);
-    let plan = plan(&Input { ingresses: &ingresses, lookup: &recorder, ..*input });
+    let plan = plan(&Input { ingresses: &ingresses, routes, lookup: &recorder, ..*input });
     (Part { reads: recorder.finish(), ..Part::default() }, plan)
 }

@@ -8,13 +8,17 @@ use api_types::{
     core::{ConfigMap, Secret, Service},
 };
 
-use crate::{certificate::Checked, plan::Lookup};
+use crate::{
+    certificate::Checked,
+    plan::{Lookup, gateway},
+};
 
 /// An object counts whether it exists or not.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Read {
     Ingress(Key),
-    /// The Ingresses that name it, and its recorded owner.
+    Route(gateway::Id),
+    /// The Ingresses and routes that name it, and its recorded owner.
     Host(String),
     Certificate(Key),
     Secret(Key),

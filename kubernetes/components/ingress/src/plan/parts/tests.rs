@@ -1,4 +1,4 @@
-//! Checks that the changes add up to the plan of the whole cluster, and that each plans only a few Ingresses.
+//! Checks that the changes add up to the plan of the whole cluster, and that each plans only a few Ingresses and routes.
 
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::{
     plan::{
         acme::{self, Authority},
         fixture::{Cluster, decode, tls_secret},
-        gateway::{Kind, tests as gateways},
+        gateway::{Id, Kind, ParentOutcome, tests as gateways},
     },
 };
 
@@ -69,6 +69,12 @@ impl World {
         self.planner.invalidate(Read::Ingress(key));
     }
 
+    fn put_route(&mut self, kind: Kind, key: Key, spec: Option<Value>) {
+        self.cluster.gateways.set(kind, key.clone(), None);
+        spec.into_iter().for_each(|spec| gateways::put(&mut self.cluster, kind, &key.to_string(), spec));
+        self.planner.invalidate(Read::Route((kind, key)));
+    }
+
     fn sync(&mut self) -> Work {
         self.planner.set_record(&self.cluster.record);
         let input = self.cluster.input();
@@ -79,7 +85,7 @@ impl World {
         let config = change.written.config.clone();
         let update = change.update(&mut self.config);
         change.written.config = config;
-        let planned = change.written.served.len();
+        let planned = change.written.served.len() + change.written.gateway.routes.len();
         let work = Work { is_complete: change.is_complete, planned, sites_sent: update.sites.len() };
         self.send(update);
         self.apply(change);
@@ -117,7 +123,13 @@ impl World {
         let orders = self.plan.acme.wanted.clone();
         let problems = self.plan.problems.clone();
         let served = self.plan.served.clone();
+        let mut routes = route_outcomes(&self.plan);
         self.plan.apply(change);
+        let mut new_routes = route_outcomes(&self.plan);
+        for all in [&mut routes, &mut new_routes] {
+            all.retain(|id, _| !differences.routes.contains(id));
+        }
+        assert!(routes == new_routes);
         assert_eq!(differences.owners, owners != self.plan.owners);
         assert!(differences.certificates || presented == certificates(&self.plan));
         assert_eq!(differences.orders, orders != self.plan.acme.wanted);
@@ -126,7 +138,8 @@ impl World {
     }
 
     fn check(&self, context: &str) {
-        let (part, whole) = record_plan(&self.cluster.input(), self.ingresses.values().cloned().collect());
+        let routes = Vec::from_iter(self.cluster.gateways.all_routes().cloned());
+        let (part, whole) = record_plan(&self.cluster.input(), self.ingresses.values().cloned().collect(), &routes);
         for config in [&self.plan.config, &self.config, &self.proxy] {
             for key in whole.config.sites.keys().chain(config.sites.keys()) {
                 assert_eq!(config.sites.get(key), whole.config.sites.get(key), "{context}: {key:?}");
@@ -142,14 +155,23 @@ impl World {
         let [followed, expected] = [&self.plan, &whole].map(|plan| HashSet::<_>::from_iter(&plan.problems));
         assert_eq!(followed, expected, "{context}");
         let [followed, expected] = [&self.plan, &whole].map(|plan| {
-            let routes = Vec::from_iter(plan.gateway.routes.iter().map(|(_, parents)| parents));
             let listeners = plan.gateway.gateways.iter().flat_map(|it| &it.parents).flat_map(|it| &it.listeners);
-            (routes, Vec::from_iter(listeners.map(|listener| &listener.rejected)))
+            let listeners = listeners.map(|it| (it.attached_routes, &it.rejected, &it.unresolved, &it.unusable));
+            let policies = plan.gateway.policies.iter().map(|(key, it)| (key, &it.ancestors, &it.rejected));
+            (Vec::from_iter(listeners), Vec::from_iter(policies))
         });
-        assert!(followed == expected, "{context}");
-        let lookups = self.planner.readers.keys().filter(|read| !matches!(read, Read::Ingress(_) | Read::Host(_)));
+        assert_eq!(followed, expected, "{context}");
+        assert!(route_outcomes(&self.plan) == route_outcomes(&whole), "{context}");
+        let is_lookup = |read: &&Read| !matches!(read, Read::Ingress(_) | Read::Route(_) | Read::Host(_));
+        let lookups = self.planner.readers.keys().filter(is_lookup);
         assert_eq!(HashSet::from_iter(lookups.cloned()), part.reads, "{context}");
     }
+}
+
+/// The address of a route stands for its generation.
+fn route_outcomes(plan: &Plan) -> BTreeMap<Id, (*const Route, Vec<ParentOutcome>)> {
+    let routes = plan.gateway.routes.iter();
+    routes.map(|(id, (route, parents))| (id.clone(), (Arc::as_ptr(route), parents.clone()))).collect()
 }
 
 fn backend(service: &str) -> Value {
@@ -245,11 +267,29 @@ impl Random {
         json!({"metadata": metadata, "spec": spec})
     }
 
-    fn change(&mut self, world: &mut World) {
+    fn route(&mut self) -> Value {
+        let hosts = Vec::from_iter((0..if self.one_in(20) { 0 } else { self.of(&[1, 1, 1, 2]) }).map(|_| self.host()));
+        let parent = |random: &mut Self| json!({"namespace": random.of(&NAMESPACES), "name": "gateway"});
+        let parents = Vec::from_iter((0..self.of(&[1, 1, 2])).map(|_| parent(self)));
+        let (kind, path) =
+            self.of(&[("PathPrefix", "/"), ("PathPrefix", "/one"), ("Exact", "/.well-known/acme-challenge/t")]);
+        let backend = json!({"name": self.of(&["web", "web", "web", "other"]), "port": 80});
+        let rule = json!({"matches": [{"path": {"type": kind, "value": path}}], "backendRefs": [backend]});
+        let rules = if self.one_in(30) { json!("unreadable") } else { json!([rule]) };
+        json!({"parentRefs": parents, "hostnames": hosts, "rules": rules})
+    }
+
+    /// Of 20 changes of an Ingress or a route, `routes` are of a route.
+    fn change(&mut self, world: &mut World, routes: u32) {
         let namespace = self.of(&NAMESPACES);
         let other = Key::new(namespace, "other");
         let cluster = &mut world.cluster;
         match self.0.random_range(0..30) {
+            choice @ 0..20 if self.0.random_ratio(routes, 20) => {
+                let kind =
+                    self.of(&[Kind::HttpRoute, Kind::HttpRoute, Kind::HttpRoute, Kind::GrpcRoute, Kind::TlsRoute]);
+                world.put_route(kind, self.key(), (choice < 16).then(|| self.route()));
+            }
             0..16 => world.put(&self.ingress()),
             16..20 => world.delete(self.key()),
             20..23 => cluster.record = world.plan.record(),
@@ -275,25 +315,34 @@ impl Random {
         }
     }
 
+    fn put_gateway(&mut self, cluster: &mut Cluster, namespace: &str) {
+        let listeners = Vec::from_iter((0..self.of(&[1, 1, 2])).map(|_| {
+            let kinds = [("HTTP", 80), ("HTTP", 80), ("HTTPS", 443), ("HTTPS", 443), ("TLS", 443), ("HTTP", 8080)];
+            let (protocol, port) = self.of(&kinds);
+            let hosts = [String::new(), String::new(), self.wildcard(), self.wildcard(), self.name()];
+            gateways::listener(protocol, port, &self.of(&hosts))
+        }));
+        let class = if self.one_in(10) { "missing" } else { "rudder" };
+        let spec = json!({"gatewayClassName": class, "listeners": listeners});
+        gateways::put(cluster, Kind::Gateway, &format!("{namespace}/gateway"), spec);
+    }
+
     fn change_common(&mut self, cluster: &mut Cluster, namespace: &str) {
-        let gateway = format!("{namespace}/gateway");
-        match self.0.random_range(0..6) {
+        match self.0.random_range(0..8) {
             0 => cluster.settings.proxy.shares_hosts ^= true,
             1 => {
                 cluster.settings.acme = self.one_in(2).then(Authority::default);
                 cluster.settings.is_acme_paused = cluster.settings.acme.is_none() && self.one_in(2);
             }
-            2 => {
-                let (protocol, port) = self.of(&[("HTTP", 80), ("HTTPS", 443)]);
-                let hosts = [String::new(), self.wildcard(), self.name()];
-                gateways::gateway(cluster, &gateway, &[gateways::listener(protocol, port, &self.of(&hosts))]);
-            }
-            3 => {
-                let name = self.name();
-                let hosts: &[&str] = if self.one_in(2) { &[name.as_str()] } else { &[] };
-                gateways::route(cluster, &format!("{namespace}/route"), &gateway, hosts);
-            }
+            2 | 3 => self.put_gateway(cluster, namespace),
             4 => _ = cluster.gateways.set(Kind::Gateway, Key::new(namespace, "gateway"), None),
+            5 => {
+                let validation =
+                    json!({"hostname": "a.test", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
+                let spec = json!({"targetRefs": [{"kind": "Service", "name": "other"}], "validation": validation});
+                gateways::put(cluster, Kind::BackendTlsPolicy, &format!("{namespace}/policy"), spec);
+            }
+            6 => _ = cluster.gateways.set(Kind::BackendTlsPolicy, Key::new(namespace, "policy"), None),
             _ => {
                 let answers =
                     (0..10).map(|_| (format!("rudder-acme-{}", acme::digest(&[namespace, &self.name()])), "t.k"));
@@ -306,8 +355,8 @@ impl Random {
 
 #[test]
 fn any_changes_add_up_to_the_plan_of_the_whole_cluster() {
-    let mut partial = 0;
-    for seed in 0..std::env::var("INGRESS_SEEDS").map_or(20, |seeds| seeds.parse().unwrap()) {
+    let mut partial = [0; 3];
+    for seed in 0..std::env::var("INGRESS_SEEDS").map_or(21, |seeds| seeds.parse().unwrap()) {
         let mut random = Random(StdRng::seed_from_u64(seed));
         let mut world = World::new(PartSize { min: random.of(&[1, 1, 3]), per_common: 0 });
         world.cluster.settings.proxy.shares_hosts = random.one_in(2);
@@ -315,13 +364,18 @@ fn any_changes_add_up_to_the_plan_of_the_whole_cluster() {
         for _ in 0..2 {
             random.change_common(&mut world.cluster, "a");
         }
+        let mix = usize::try_from(seed % 3).unwrap();
+        let routes = [0, 10, 20][mix];
+        if routes > 0 {
+            NAMESPACES.into_iter().for_each(|namespace| random.put_gateway(&mut world.cluster, namespace));
+        }
         for step in 0..60 {
-            (0..random.of(&[1, 1, 1, 2, 4])).for_each(|_| random.change(&mut world));
-            partial += usize::from(!world.sync().is_complete);
+            (0..random.of(&[1, 1, 1, 2, 4])).for_each(|_| random.change(&mut world, routes));
+            partial[mix] += usize::from(!world.sync().is_complete);
             world.check(&format!("seed {seed}, step {step}"));
         }
     }
-    assert!(partial > 200, "{partial}");
+    assert!(partial.iter().all(|count| *count > 60), "{partial:?}");
 }
 
 /// It has a host of its own, and the wildcard certificate that all have.
@@ -354,6 +408,84 @@ fn a_changed_ingress_costs_the_same_beside_any_number_of_others() {
     assert_eq!(small, large);
     assert_eq!(large.each_ref().map(|work| work.sites_sent), [2, 2, 0, 2]);
     assert_eq!(large.each_ref().map(|work| work.planned), [9, 10, 2, 8], "a part, and the oldest with the wildcard");
+}
+
+fn route(hosts: &[String], path: &str) -> Option<Value> {
+    let rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "web", "port": 80}]});
+    Some(json!({"parentRefs": [{"name": "gateway"}], "hostnames": hosts, "rules": [rule]}))
+}
+
+#[test]
+fn a_changed_route_costs_the_same_beside_any_number_of_others() {
+    let [small, large] = [97, 401].map(|count| {
+        let mut world = World::new(PartSize::default());
+        gateways::gateway(&mut world.cluster, "a/gateway", &[gateways::listener("HTTP", 80, "")]);
+        let put = |world: &mut World, number: usize, path: Option<&str>| {
+            let spec = path.and_then(|path| route(&[format!("h{number}.x.org")], path));
+            world.put_route(Kind::HttpRoute, Key::new("a", format!("{number:04}")), spec);
+        };
+        (0..count).for_each(|number| put(&mut world, number, Some("/")));
+        assert_eq!(world.sync().planned, count);
+        world.cluster.record = world.plan.record();
+        world.sync();
+
+        let work = [(50, Some("/changed")), (5000, Some("/")), (20, None)].map(|(number, path)| {
+            put(&mut world, number, path);
+            world.sync()
+        });
+        world.check(&format!("{count} routes"));
+        assert_eq!(world.plan.gateway.listeners().next().unwrap().attached_routes, count);
+        work
+    });
+    assert_eq!(small, large);
+    assert_eq!(large.each_ref().map(|work| (work.planned, work.sites_sent)), [(8, 1), (2, 1), (7, 1)]);
+}
+
+/// A route for each host, each in a part of its own if it can be.
+fn with_routes(listener: &str, hosts: [&str; 2]) -> World {
+    let mut world = World::new(PartSize { min: 1, per_common: 0 });
+    gateways::gateway(&mut world.cluster, "a/gateway", &[gateways::listener("HTTP", 80, listener)]);
+    for host in hosts {
+        world.put_route(Kind::HttpRoute, Key::new("a", host), route(&[host.to_owned()], "/"));
+    }
+    world
+}
+
+#[test]
+fn one_route_keeps_a_listener_accepted_whose_wildcard_is_taken() {
+    let mut world = with_routes("*.x.org", ["a.x.org", "b.y.org"]);
+    world.cluster.settings.proxy.shares_hosts = true;
+    world.put(&gateways::object("b/wildcard", json!({"rules": [rule("*.x.org", "/", "web")]})));
+    world.sync();
+    world.check("with a taken wildcard");
+    assert_eq!(world.plan.gateway.listeners().next().unwrap().rejected, None);
+}
+
+#[test]
+fn one_kept_host_keeps_the_shared_ports_open() {
+    let mut world = with_routes("", ["a.org", "b.org"]);
+    world.cluster.gateways.clear(Kind::GatewayClass);
+    world.cluster.record = "a.org a\n".into();
+    world.sync();
+    world.check("without the class");
+    assert!(world.plan.config.frontends.contains_key(&80));
+}
+
+#[test]
+fn a_limit_of_routes_holds_for_all_parts_together() {
+    let mut world = World::new(PartSize { min: 1, per_common: 0 });
+    gateways::gateway(&mut world.cluster, "a/gateway", &[gateways::listener("HTTP", 80, "")]);
+    let put = |world: &mut World, number: usize| {
+        let hosts = Vec::from_iter((0..320).map(|host| format!("{host:0240}.h{number}.org")));
+        world.put_route(Kind::HttpRoute, Key::new("a", number.to_string()), route(&hosts, "/"));
+        world.sync();
+        world.check(&format!("route {number}"));
+    };
+    (0..3).for_each(|number| put(&mut world, number));
+    assert_eq!(world.planner.parts.len(), 3);
+    put(&mut world, 3);
+    let (_, parents) = &world.plan.gateway.routes[&(Kind::HttpRoute, Key::new("a", "3"))];
+    assert_eq!(parents[0].rejected.as_ref().unwrap().reason, "LimitExceeded");
 }
 
 #[test]
