@@ -1,5 +1,5 @@
 //! Reads the past from backups without making a member: the versions of one key, or the whole state at a revision. Both
-//! replay the log into a store in a scratch directory.
+//! unpack a full backup into a scratch directory. The log is replayed there, unless [`Writes`] can tell the versions.
 
 use std::{
     fs,
@@ -20,6 +20,7 @@ use super::{
     restore::{Nobody, replay},
     segment::{self, Entry},
     unpack::{self, Fallback},
+    writes::Writes,
 };
 use crate::import::Progress;
 
@@ -49,9 +50,8 @@ pub fn state(
 
 /// The versions of `key` in a span, oldest first, beginning with the one that was current before the first write.
 ///
-/// Only the part of the log between the first and the last command that names the key is replayed. So a delete by a
-/// range or by a lease is missing if no such command follows it. If the span's first full backups are damaged, the
-/// versions begin at the first intact one. `scratch` must not exist.
+/// A delete by a range or by a lease may be missing if no write of the key follows it. If the span's first full backups
+/// are damaged, the versions begin at the first intact one. `scratch` must not exist.
 pub fn versions(
     (member, chain, span): (&Member, &Chain, &Span<'_>),
     fallback: &dyn Fallback,
@@ -59,7 +59,8 @@ pub fn versions(
     scratch: &Path,
     progress: &Progress,
 ) -> Result<Vec<Version>, BackupError> {
-    let named = naming(chain, span, key, progress)?;
+    let mut writes = Writes::of(key);
+    let named = naming(chain, span, key, &mut writes, progress)?;
     let before = |index: u64| span.bases.iter().rfind(|base| base.manifest.applied_index < index);
     let base = named.and_then(|(first, _)| before(first)).unwrap_or(&span.bases[0]);
     let choice = Choice { member, chain, base };
@@ -82,6 +83,10 @@ pub fn versions(
     let at_base = |kv: KeyValue| Version { revision: kv.mod_revision, time: None, value: Some(kv.value) };
     let mut versions: Vec<Version> = found.kvs.into_iter().map(at_base).collect();
     let Some((_, until)) = named else { return Ok(versions) };
+    if let Some(written) = writes.after(versions.first().map_or(0, |initial| initial.revision)) {
+        versions.extend(written);
+        return Ok(versions);
+    }
     replay(&store, &choice, until, progress, &mut |batch: &[Entry]| {
         for version in collector.seen.lock().expect("the collector does not panic").drain(..) {
             let entry = batch.iter().find(|entry| entry.revision >= version.revision).or(batch.last());
@@ -91,10 +96,18 @@ pub fn versions(
     Ok(versions)
 }
 
-/// The index of the first command in the span that contains `key`, and a goal that includes the last.
-fn naming(chain: &Chain, span: &Span<'_>, key: &[u8], progress: &Progress) -> Result<Option<(u64, Goal)>, BackupError> {
+/// The index of the first command in the span that contains `key`, and a goal that includes the last. `writes` gets
+/// all such commands.
+fn naming(
+    chain: &Chain,
+    span: &Span<'_>,
+    key: &[u8],
+    writes: &mut Writes,
+    progress: &Progress,
+) -> Result<Option<(u64, Goal)>, BackupError> {
     let finder = memchr::memmem::Finder::new(key);
     let mut named = None;
+    let mut revision = span.first.revision;
     let indexes = span.first.index + 1..=span.last.index;
     for file in chain.segments.iter().filter(|file| indexes.contains(&file.manifest.last_index)) {
         progress.check()?;
@@ -104,8 +117,10 @@ fn naming(chain: &Chain, span: &Span<'_>, key: &[u8], progress: &Progress) -> Re
         if let Some(damage) = damage.filter(|_| file.is_complete) {
             return Err(damage);
         }
-        for entry in read.entries {
-            if indexes.contains(&entry.index) && entry.command.is_some_and(|command| finder.find(&command).is_some()) {
+        for entry in read.entries.iter().filter(|entry| indexes.contains(&entry.index)) {
+            let revision_before = std::mem::replace(&mut revision, entry.revision);
+            if entry.command.as_ref().is_some_and(|command| finder.find(command).is_some()) {
+                writes.add(entry, revision_before);
                 // A replay to a time must read the next record, which may be the damaged one.
                 let goal = if is_damaged && entry.revision != 0 {
                     Goal::Revision(entry.revision)

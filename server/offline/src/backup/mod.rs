@@ -35,6 +35,7 @@ mod time;
 pub mod unpack;
 pub mod unshare;
 pub mod verify;
+mod writes;
 
 pub use self::{
     base::Owner,

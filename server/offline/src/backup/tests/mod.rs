@@ -1,6 +1,7 @@
 //! A store with real backups, for the tests of this module.
 
 mod damage;
+mod history;
 
 use std::{
     fs,
@@ -59,20 +60,23 @@ impl Member {
     pub fn segment(&mut self, count: u64) {
         let mut entries = Vec::new();
         for _ in 0..count {
-            let index = self.store.applied().index + 1;
-            let put = PutRequest { key: "k".into(), value: index.to_string().into(), ..Default::default() };
-            let command = Command { op: Some(Op::Put(put)), auth: None };
-            let payload = Payload::Command(command.encode_to_vec().into());
-            let entry = LogEntry { index, term: 1, payload };
-            self.applier.apply(std::slice::from_ref(&entry)).unwrap();
-            entries.push(Entry::new(
-                &entry,
-                self.store.revision(),
-                Time { unix_ms: index.cast_signed() * self.entry_ms },
-            ));
+            let value = (self.store.applied().index + 1).to_string().into();
+            entries.push(self.apply(Op::Put(PutRequest { key: "k".into(), value, ..Default::default() })));
         }
+        self.archive(&entries);
+    }
+
+    fn apply(&mut self, op: Op) -> Entry {
+        let index = self.store.applied().index + 1;
+        let payload = Payload::Command(Command { op: Some(op), auth: None }.encode_to_vec().into());
+        let entry = LogEntry { index, term: 1, payload };
+        self.applier.apply(std::slice::from_ref(&entry)).unwrap();
+        Entry::new(&entry, self.store.revision(), Time { unix_ms: index.cast_signed() * self.entry_ms })
+    }
+
+    fn archive(&mut self, entries: &[Entry]) {
         let archive = self.archive.as_mut().unwrap();
-        archive.append(&entries).unwrap().unwrap();
+        archive.append(entries).unwrap().unwrap();
         archive.complete().unwrap();
     }
 
