@@ -10,7 +10,10 @@ use backup::{
 };
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, Error, EtcdError, Get, Keys, Watch, mvccpb::event::EventType};
+use client::{
+    Client, Error, EtcdError, Get, Keys, Watch,
+    mvccpb::{KeyValue, event::EventType},
+};
 use cluster_config::data_dir::DataDir;
 use control_plane::membership;
 use credentials::encryption::Decryptor;
@@ -242,7 +245,7 @@ impl Past {
     }
 }
 
-/// Reads page by page. Revision 0 is the current one.
+/// Reads page by page, and only the values of the wanted keys. Revision 0 is the current one.
 async fn read_range(
     store: &Client,
     prefix: &str,
@@ -252,13 +255,18 @@ async fn read_range(
     let all = Keys::prefix(prefix.to_owned());
     let mut found = Vec::new();
     let mut from = all.key().clone();
+    let get = |from: Bytes, to: Bytes| Get::new(Keys::range(from, to)).revision(revision);
+    let after = |pair: &KeyValue| Bytes::from([&pair.key[..], b"\0"].concat());
+    let name = |pair: &KeyValue| String::from_utf8_lossy(&pair.key).into_owned();
     loop {
-        let page =
-            store.get(Get::new(Keys::range(from, all.range_end().clone())).revision(revision).limit(200)).await?.kvs;
+        let page = store.get(get(from, all.range_end().clone()).keys_only().limit(200)).await?.kvs;
         let Some(last) = page.last() else { return Ok(found) };
-        from = [&last.key[..], b"\0"].concat().into();
-        let pairs = page.iter().map(|pair| (String::from_utf8_lossy(&pair.key).into_owned(), &pair.value));
-        found.extend(pairs.filter(|(key, _)| is_wanted(key)).map(|(key, value)| (key, Bytes::copy_from_slice(value))));
+        from = after(last);
+        for run in page.split(|pair| !is_wanted(&name(pair))) {
+            let Some((first, last)) = run.first().zip(run.last()) else { continue };
+            let pairs = store.get(get(first.key.clone(), after(last))).await?.kvs;
+            found.extend(pairs.into_iter().map(|pair| (name(&pair), pair.value)).filter(|(key, _)| is_wanted(key)));
+        }
     }
 }
 

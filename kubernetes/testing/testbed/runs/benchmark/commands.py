@@ -67,7 +67,8 @@ class Commands:
 
     def checks(self) -> None:
         pod = host.pod_of(self.random.randrange(self.apps))
-        self.time("status", LEVEL, lambda _: rudder("status", codes=CHECKED))
+        # It looks for broken workloads, as `why` does.
+        self.time("status", LINEAR, lambda _: rudder("status", codes=CHECKED))
         self.time("doctor", LEVEL, lambda _: rudder("doctor", "--node-ip=10.88.0.1", codes=CHECKED))
         self.time("why", LINEAR, lambda _: rudder("why", codes=EXPLAINED))
         self.time("why deployment/NAME", LEVEL, lambda _: rudder("why", f"deployment/{self.any_app()}", codes=EXPLAINED))
@@ -85,7 +86,8 @@ class Commands:
         kubectl("delete", "configmap", *names)
         self.meter.settle()
         self.time("history", LEVEL, lambda _: rudder("history", f"deployment/{self.any_app()}"))
-        self.time("undelete", LEVEL, lambda turn: rudder("undelete", f"configmap/{names[turn]}"))
+        # It searches the namespace for the objects that the deleted one owned.
+        self.time("undelete", LINEAR, lambda turn: rudder("undelete", f"configmap/{names[turn]}"))
         kubectl("get", "configmap", *names)
         self.time("backup list", LEVEL, lambda _: rudder("backup", "list"))
         self.time("backup verify", LINEAR, lambda _: rudder("backup", "verify"))
