@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{BufRead as _, BufReader},
-    path::Path,
 };
 
 use api_client::Client;
@@ -15,7 +14,7 @@ use serde_json::json;
 
 use crate::{
     kms,
-    programs::{self, Program, RUDDER, upstream},
+    programs::{self, Program, rudder, upstream},
 };
 
 /// Recorded requests, which include the creation of one fully populated object of each kind.
@@ -39,7 +38,7 @@ pub async fn run() {
     let lists = fill(&client).await;
     let mut before = objects(&client, &lists).await;
     server.stop();
-    for (turn, program) in [Path::new(RUDDER), &upstream_server, Path::new(RUDDER)].into_iter().enumerate() {
+    for (turn, program) in [rudder(), upstream_server, rudder()].iter().enumerate() {
         let server = Program::start("kube-apiserver", program, &FLAGS);
         let client = programs::ready().await;
         let found = objects(&client, &lists).await;
@@ -139,7 +138,24 @@ async fn objects(client: &Client, lists: &[String]) -> BTreeMap<String, Object> 
             .items("/items")
             .iter()
             .filter(|object| object.label("kube-aggregator.kubernetes.io/automanaged").is_none());
-        all.extend(kept.map(|object| (format!("{path}/{}", object.name()), object.clone())));
+        all.extend(kept.map(|object| (format!("{path}/{}", object.name()), comparable(path, object.clone()))));
     }
     all
+}
+
+/// Removes what only a server of 1.37 fills in, since upstream's may be older.
+fn comparable(list: &str, mut object: Object) -> Object {
+    let defaults = [
+        ("/csinodes", "", "status", json!({})),
+        ("/csidrivers", "/spec", "preventPodSchedulingIfMissing", json!(false)),
+    ];
+    for (resource, parent, field, default) in defaults {
+        if list.ends_with(resource)
+            && let Some(Object::Object(fields)) = object.pointer_mut(parent)
+            && fields.get(field) == Some(&default)
+        {
+            fields.remove(field);
+        }
+    }
+    object
 }

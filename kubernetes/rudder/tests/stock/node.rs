@@ -13,13 +13,13 @@ use testkit::{
     workloads::{deployment, gone, job, logs, service, until},
 };
 
-use crate::programs::{self, ADMIN, Program, RUDDER, upstream};
+use crate::programs::{self, ADMIN, Program, rudder, upstream};
 
 pub async fn run() {
     programs::prepare();
     prepare_node();
     let runtime = Program::with_flags("containerd", Path::new("containerd"), &[]);
-    let server = Program::start("kube-apiserver", Path::new(RUDDER), &[]);
+    let server = Program::start("kube-apiserver", &rudder(), &[]);
     let client = programs::ready().await;
     image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
     let kubelet = ["--config=/run/kubelet.json", "--kubeconfig=/etc/kubernetes/kubelet.conf"];

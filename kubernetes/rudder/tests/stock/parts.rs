@@ -1,9 +1,7 @@
 //! Upstream's controllers and scheduler on Rudder's API server.
 
-use std::path::Path;
-
 use crate::{
-    programs::{self, ADMIN, Program, RUDDER, upstream},
+    programs::{self, ADMIN, Program, rudder, upstream},
     specs,
 };
 
@@ -15,7 +13,7 @@ const NEED_CONTAINERS: &str = concat!(
 
 pub async fn run(flags: &[String]) {
     programs::prepare();
-    let server = Program::start("kube-apiserver", Path::new(RUDDER), &[]);
+    let server = Program::start("kube-apiserver", &rudder(), &[]);
     programs::ready().await;
     let start = |name: &str, flags: &[&str]| Program::start(name, &upstream(name), flags);
     // By default the controller manager creates this directory below /usr.

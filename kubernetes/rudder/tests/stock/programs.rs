@@ -17,7 +17,11 @@ pub use testkit::until;
 
 const DIRECTORY: &str = "/etc/kubernetes";
 pub const ADMIN: &str = "/etc/kubernetes/super-admin.conf";
-pub const RUDDER: &str = env!("CARGO_BIN_EXE_rudder");
+
+/// The program to test: the one that the variable `RUDDER` names, or else this build's.
+pub fn rudder() -> PathBuf {
+    env::var_os("RUDDER").filter(|path| !path.is_empty()).unwrap_or_else(|| env!("CARGO_BIN_EXE_rudder").into()).into()
+}
 
 /// The path of one of upstream's programs.
 pub fn upstream(name: &str) -> PathBuf {

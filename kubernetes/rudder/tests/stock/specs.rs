@@ -6,29 +6,25 @@ use schema::ObjectExt as _;
 use serde_json::Value;
 use testkit::{ADMIN_CONF, Rudder, etcd, image};
 
-use crate::programs::{RUDDER, results, upstream};
+use crate::programs::{results, rudder, upstream};
 
 const FOCUS: &str = r"\[sig-(api-machinery|auth)\].*\[Conformance\]";
-/// The programs that become images: the file, its path in the image, and the image names.
+/// The programs that become images for the specs of 1.37: the file, its path in the image, and the image names.
 const PROGRAMS: [(&str, &str, &[&str]); 3] = [
-    ("agnhost", "agnhost", &["registry.k8s.io/e2e-test-images/agnhost:2.63.0"]),
+    ("agnhost", "agnhost", &["registry.k8s.io/e2e-test-images/agnhost:2.66.1"]),
     ("sample-apiserver", "sample-apiserver", &["registry.k8s.io/e2e-test-images/sample-apiserver:1.29.2"]),
-    ("etcd", "usr/local/bin/etcd", &["registry.k8s.io/etcd:3.6.8-0"]),
+    ("etcd", "usr/local/bin/etcd", &["registry.k8s.io/etcd:3.7.0-0"]),
 ];
 const OTHER_IMAGES: [&str; 4] = [
     "registry.k8s.io/pause:3.10.2",
-    "registry.k8s.io/e2e-test-images/nginx:1.15-4",
-    "registry.k8s.io/e2e-test-images/nginx:1.27-0",
-    "registry.k8s.io/e2e-test-images/busybox:1.37.0-1",
+    "registry.k8s.io/e2e-test-images/nginx:1.27.0-2",
+    "registry.k8s.io/e2e-test-images/nginx:1.28.0-2",
+    "registry.k8s.io/e2e-test-images/busybox:1.37.0-2",
 ];
 
 /// Runs the specs on a whole Rudder cluster.
 pub fn run_on_rudder(flags: &[String]) {
-    let rudder = Rudder::start(Command::new(RUDDER).args(if cfg!(feature = "embedded-store") {
-        &[][..]
-    } else {
-        &["--etcd-servers", etcd::URL]
-    }));
+    let server = Rudder::start(Command::new(rudder()).args(["--etcd-servers", etcd::URL]));
     image::import(&OTHER_IMAGES).expect("containerd runs");
     for (program, destination, names) in PROGRAMS {
         let path =
@@ -36,7 +32,7 @@ pub fn run_on_rudder(flags: &[String]) {
         image::import_program(&path, destination, names).expect("containerd runs");
     }
     run(ADMIN_CONF, flags, &[]);
-    rudder.stop();
+    server.stop();
 }
 
 /// Runs the specs and prints those that fail.

@@ -8,7 +8,7 @@ use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use testkit::peers::{https, jwt::Key};
 
-use crate::programs::{self, Program, RUDDER, upstream};
+use crate::programs::{self, Program, rudder, upstream};
 
 const ISSUER: &str = "https://127.0.0.1:9443";
 const FILE: &str = "/run/authentication.json";
@@ -30,7 +30,7 @@ pub async fn run() {
             json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [issuer]});
         fs::write(FILE, file.to_string()).expect("the test machine's tmpfs is writable");
         let theirs = users(&upstream("kube-apiserver"), &tokens).await;
-        let ours = users(Path::new(RUDDER), &tokens).await;
+        let ours = users(&rudder(), &tokens).await;
         let differing = tokens.iter().zip(theirs.iter().zip(&ours)).filter(|(_, (theirs, ours))| theirs != ours);
         let failures: Vec<String> =
             differing.map(|((name, _), (theirs, ours))| format!("{name}: {ours} instead of {theirs}")).collect();
