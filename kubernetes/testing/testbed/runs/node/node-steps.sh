@@ -12,7 +12,7 @@ fail() { echo "$*"; exit 1; }
 start() { systemd-run --unit "$1" --remain-after-exit --same-dir -p "StandardOutput=append:/run/out/$1.log" "${@:2}"; }
 
 mkdir -p /run/{bin,out,disk,suite/{kubelet.conf.d,static-pods}} /etc/cni/net.d
-for file in "$1"/*; do touch "/run/bin/${file##*/}"; mount --bind "$file" "/run/bin/${file##*/}"; done
+for name in e2e_node.test ginkgo kubectl etcd ${UPSTREAM:+kubelet}; do touch "/run/bin/$name"; mount --bind "$1/$name" "/run/bin/$name"; done
 touch /run/bin/rudder
 mount --bind "$2" /run/bin/rudder
 mount --bind "$3" /run/out
@@ -49,13 +49,13 @@ pause=registry.k8s.io/pause:3.10.2 e2e=registry.k8s.io/e2e-test-images
 sed -i "/restrict_oom_score_adj/a sandbox_image = \"$pause\"" /etc/containerd/config.toml
 sed -i '1i server = "http://127.0.0.1:5001"' /etc/containerd/certs.d/_default/hosts.toml
 systemctl start containerd
-for image in $pause $e2e/busybox:1.37.0-1; do
+for image in $pause $e2e/busybox:1.37.0-2; do
   ctr -n k8s.io images pull --hosts-dir /etc/containerd/certs.d "$image" >/dev/null
 done
 # Some specs first pull every image of the suite. None of the selected ones runs these.
 ! grep -qE 'ImageG|NodeCritical' /run/out/specs ||
-  ctr -n k8s.io images tag $pause gcr.io/cadvisor/cadvisor:v0.47.2 registry.k8s.io/node-problem-detector/node-problem-detector:v1.34.0 \
-    $e2e/{perl:5.26,volume/nfs:1.6.0,sample-device-plugin:1.7,node-perf/{npb-ep:1.6.0,npb-is:1.7.0,pytorch-wide-deep:1.0.0}} \
+  ctr -n k8s.io images tag $pause gcr.io/cadvisor/cadvisor:v0.47.2 registry.k8s.io/node-problem-detector/node-problem-detector:v1.35.2 \
+    $e2e/{perl:5.26,volume/nfs:1.6.0,sample-device-plugin:1.8.0,node-perf/{npb-ep:1.6.0,npb-is:1.7.0,pytorch-wide-deep:1.0.0}} \
     $e2e/busybox@sha256:a9155b13325b2abef48e71de77bb8ac015412a566829f621d06bfae5c699b1b9 \
     docker.io/nfvpe/sriov-device-plugin:v3.1 >/dev/null
 
