@@ -10,12 +10,13 @@ pub const NAME: &str = "rudder";
 pub const RELEASE: &str = "v1.6";
 
 /// In the order that the API asks for. The conformance suite runs the tests of these.
+/// Release 1.6.3 renamed `GatewayInfrastructurePropagation` to `GatewayInfrastructure`, so both are listed.
 pub const FEATURES: &str = "
     BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway GatewayAddressEmpty
     GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation
     GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation
-    GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructurePropagation GatewayPort8080
-    GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode
+    GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructure GatewayInfrastructurePropagation
+    GatewayPort8080 GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode
     HTTPRoute308RedirectStatusCode HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket
     HTTPRouteBackendRequestHeaderModification HTTPRouteBackendTimeout HTTPRouteCORS HTTPRouteDestinationPortMatching
     HTTPRouteHostRewrite HTTPRouteMethodMatching HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect
