@@ -44,7 +44,7 @@ impl Controller for DaemonSets {
             Watch::each::<DaemonSet>(),
             controller_ref::watch::<Pod, DaemonSet>(),
             Watch::new(on_node_change),
-            controller_ref::watch::<ControllerRevision, DaemonSet>(),
+            Watch::new(on_revision_change),
         ]
     }
 
@@ -110,6 +110,20 @@ fn merge_revisions(duplicates: &[&ControllerRevision], hash: &str, pods: &[Arc<P
     let patches = moved.map(|pod| Write::patch(&**pod, relabel())).collect();
     let deletes = duplicates.iter().map(|revision| Write::delete(*revision)).collect();
     Plan { steps: vec![Step::Parallel(patches), Step::Parallel(deletes)], ..Plan::none() }
+}
+
+/// As in upstream, a new duplicate is merged only at the next sync. A conformance spec creates one, and then deletes the
+/// original itself.
+fn on_revision_change(delta: &Delta<ControllerRevision>, view: &View) -> Vec<Key> {
+    if let (None, Some(new)) = (&delta.old, &delta.new)
+        && let Some(owner) = new.controller()
+    {
+        let siblings = view.controlled_by::<ControllerRevision>(new.namespace(), &owner.uid);
+        if siblings.iter().any(|other| other.name() != new.name() && other.data.as_str() == new.data.as_str()) {
+            return Vec::new();
+        }
+    }
+    controller_ref::affected_owners::<ControllerRevision, DaemonSet>(delta, view)
 }
 
 /// Only a node's labels and taints decide about daemon pods, so its heartbeats are ignored.
@@ -211,5 +225,9 @@ mod tests {
         let [Step::Parallel(patches), Step::Parallel(deletes)] = &plan.steps[..] else { panic!("expected two steps") };
         let written: Vec<_> = patches.iter().chain(deletes).map(|write| write.key.clone()).collect();
         assert_eq!(written, [Key::new("ns", "pod-first"), Key::new("ns", "first")]);
+
+        let second = view.get::<ControllerRevision>("ns", "second");
+        assert_eq!(on_revision_change(&Delta { old: None, new: second.clone() }, &view), []);
+        assert_eq!(on_revision_change(&Delta { old: second, new: None }, &view), [Key::new("ns", "a")]);
     }
 }
