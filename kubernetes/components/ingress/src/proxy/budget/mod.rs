@@ -225,6 +225,8 @@ fn victims<T>(candidates: impl Iterator<Item = (Standing, T)>, mut excess: usize
 
 #[cfg(test)]
 mod tests {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
     use super::*;
 
     #[test]
@@ -238,15 +240,14 @@ mod tests {
         assert_eq!(victims(all.into_iter(), usize::MAX), ["slow", "other", "silent", "fast"]);
     }
 
-    #[test]
-    fn a_pause_counts_less_for_a_client_that_has_read_much() {
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_counts_less_for_a_client_that_has_read_much() {
         let budget = Budget::new();
         let fast = budget.open();
         let new = budget.open();
         let download = fast.charge(Use::Download, 300_000);
         download.note_written(1 << 20);
-        // Time without progress is what is compared.
-        std::thread::sleep(Duration::from_millis(200));
+        tokio::time::advance(Duration::from_millis(200)).await;
         let [fast, new] = [fast, new].map(|account| account.standing().unwrap().stalled);
         assert!(fast + Duration::from_millis(200) <= new, "{fast:?} {new:?}");
     }
@@ -272,6 +273,44 @@ mod tests {
         let all = [(waiting, "waiting"), (new, "new"), (upload, "upload"), (fast, "fast"), (download, "download")];
         let standings = all.iter().map(|((.., account), name)| (account.standing().unwrap(), *name));
         assert_eq!(victims(standings, usize::MAX), ["download", "upload", "waiting", "new", "fast"]);
+    }
+
+    /// A request that waits for its backend outlasts every stalled client that is as large and has waited a quarter as
+    /// long. But a hung backend cannot hold memory for ever: after 40 s its requests rank like any others of their size.
+    #[tokio::test(start_paused = true)]
+    async fn waits_for_backends_are_closed_after_stalled_clients_unless_they_hang() {
+        let mut compared = [0; 2];
+        for seed in 0..200 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let budget = Budget::new();
+            let mut open = Vec::new();
+            for _ in 0..20 {
+                let account = budget.open();
+                account.grow(random.random_range(0..100_000));
+                let client = [None, Some(Use::Download), Some(Use::Upload)][random.random_range(0..3)];
+                let charges = (account.charge(Use::Request, 0), client.map(|use_| account.charge(use_, 0)));
+                open.push((account, charges, tokio::time::Instant::now()));
+                let pause = random.random_range(10..[50, 500, 10_000][(seed % 3) as usize]);
+                tokio::time::advance(Duration::from_millis(pause)).await;
+            }
+            let candidates = open.iter().map(|(account, (_, client), since)| {
+                let standing = account.standing().unwrap();
+                (standing, (client.is_some(), standing.held, since.elapsed()))
+            });
+            let order = victims(candidates, usize::MAX);
+            for (index, &(is_client, held, waited)) in order.iter().enumerate() {
+                for &(later_is_client, later_held, later_waited) in &order[index + 1..] {
+                    if later_held <= held || is_client == later_is_client {
+                        continue;
+                    }
+                    compared[usize::from(is_client)] += 1;
+                    let is_right =
+                        if is_client { later_waited < Duration::from_secs(40) } else { later_waited < waited / 4 };
+                    assert!(is_right, "seed {seed}: {order:?}");
+                }
+            }
+        }
+        assert!(compared.iter().all(|count| *count > 100), "{compared:?}");
     }
 
     #[test]
