@@ -58,6 +58,10 @@ impl Expected {
         self.allows(name, None)
     }
 
+    pub fn exclusions(&self) -> Vec<&str> {
+        self.entries.iter().filter(|entry| entry.outcome.is_none()).map(|entry| entry.pattern.as_str()).collect()
+    }
+
     fn allows(&self, name: &str, outcome: Option<Outcome>) -> bool {
         self.entries.iter().any(|entry| entry.outcome == outcome && entry.covers(name))
     }

@@ -116,7 +116,7 @@ fn run_tests(tests: &[Test], expected: &Expected, options: &Options) -> Result<V
             let earlier = options.resumes.then(|| test.logged_results()).flatten();
             match earlier.filter(|results| expected.surprises(results).is_empty()) {
                 Some(results) => all.extend(results),
-                None => all.extend(test.run(options)?),
+                None => all.extend(test.run(&expected.exclusions(), options)?),
             }
         }
         Ok(all)

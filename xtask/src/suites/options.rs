@@ -27,6 +27,8 @@ pub struct Options {
     pub folder: PathBuf,
     /// The directory of the lists of expected results.
     pub lists: PathBuf,
+    /// It has a directory for each suite that needs an adapter.
+    pub adapters: PathBuf,
     pub logs: PathBuf,
     /// Empty for all that the folder has.
     pub suites: Vec<String>,
@@ -45,6 +47,7 @@ impl Options {
         Ok(Options {
             folder: existing(folder)?,
             lists: "xtask/expected".into(),
+            adapters: path::absolute("xtask/adapters")?,
             logs: path::absolute(build_directory.join("suites"))?,
             suites: Vec::new(),
             rudder: None,

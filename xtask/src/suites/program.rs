@@ -24,20 +24,29 @@ const END_OF_LOG: &str = "The test program ended with ";
 pub struct Test {
     program: String,
     function: String,
-    executable: PathBuf,
+    command: Program,
     log: PathBuf,
+}
+
+#[derive(Clone)]
+struct Program {
+    executable: PathBuf,
+    /// The script `start` of the suite's adapter, which gets the program and its arguments.
+    adapter: Option<PathBuf>,
 }
 
 impl Test {
     pub fn list(suite: &str, program: &str, options: &Options) -> Result<Vec<Test>> {
         let executable = options.folder.join(suite).join(format!("{program}.test"));
+        let adapter = Some(options.adapters.join(suite).join("start")).filter(|start| start.is_file());
+        let command = Program { executable, adapter };
         let logs = options.logs.join(suite).join(program);
         fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
-        let listing = in_sandbox(&executable, options, |command| command::output(command.arg("-test.list=^Test")))?;
+        let listing = in_sandbox(&command, options, |command| command::output(command.arg("-test.list=^Test")))?;
         let test = |function: &str| Test {
             program: program.to_owned(),
             function: function.to_owned(),
-            executable: executable.clone(),
+            command: command.clone(),
             log: logs.join(format!("{function}.log")),
         };
         Ok(listing.lines().filter(|line| line.starts_with("Test")).map(test).collect())
@@ -47,10 +56,12 @@ impl Test {
         format!("{}/{}", self.program, self.function)
     }
 
-    pub fn run(&self, options: &Options) -> Result<Vec<TestResult>> {
+    /// An adapter finds `exclusions` in the variable `EXCLUDED`, so that it starts no subtest that would hang.
+    pub fn run(&self, exclusions: &[&str], options: &Options) -> Result<Vec<TestResult>> {
         let began = Instant::now();
         let mut log = File::create(&self.log).with_context(|| format!("cannot create {}", self.log.display()))?;
-        let status = in_sandbox(&self.executable, options, |command| {
+        let status = in_sandbox(&self.command, options, |command| {
+            command.env("EXCLUDED", exclusions.join("\n"));
             command.arg("-test.v").arg(format!("-test.run=^{}$", self.function));
             command.arg(format!("-test.timeout={}s", options.timeout_seconds));
             Ok(command.stdout(log.try_clone()?).stderr(log.try_clone()?).status()?)
@@ -70,23 +81,24 @@ impl Test {
     }
 }
 
-/// Gives `run` the command that starts `executable` with only a loopback network, in a namespace of processes that ends
+/// Gives `run` the command that starts `program` with only a loopback network, in a namespace of processes that ends
 /// with it, and with a temporary directory that is removed afterwards.
-fn in_sandbox<T>(executable: &Path, options: &Options, run: impl FnOnce(&mut Command) -> Result<T>) -> Result<T> {
+fn in_sandbox<T>(program: &Program, options: &Options, run: impl FnOnce(&mut Command) -> Result<T>) -> Result<T> {
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     // The name is short because the tests put Unix sockets below it.
     let name = format!("s{}-{}", process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
     let temporary = std::env::temp_dir().join(name);
     fs::create_dir(&temporary).with_context(|| format!("cannot create {}", temporary.display()))?;
-    let source = executable.with_extension("dir");
+    let source = program.executable.with_extension("dir");
 
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--signal=KILL", &(options.timeout_seconds + 30).to_string()]);
     command.args(["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]);
     // The shell stays as the namespace's first process, which reaps orphans.
-    command.args(["sh", "-c", r#"ip link set lo up && "$@"; exit"#, "sh"]).arg(executable);
+    command.args(["sh", "-c", r#"ip link set lo up && "$@"; exit"#, "sh"]);
+    command.args(&program.adapter).arg(&program.executable);
     command.current_dir(if source.is_dir() { &source } else { &temporary }).stdin(Stdio::null());
-    command.env("TMPDIR", &temporary).env("PROGRAMS", &options.folder);
+    command.env("TMPDIR", &temporary).env("PROGRAMS", &options.folder).env("PYTHONDONTWRITEBYTECODE", "1");
     for (variable, program) in [("RUDDER", &options.rudder), ("PINTLE", &options.pintle)] {
         command.envs(program.iter().map(|program| (variable, program)));
     }
