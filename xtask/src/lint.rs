@@ -22,6 +22,7 @@ enum Language {
     Shell,
     Python,
     JavaScript,
+    Go,
 }
 
 pub fn run() -> Result<()> {
@@ -66,6 +67,7 @@ fn language(file: &str, start: &str) -> Option<Language> {
         "sh" | "bash" | "dash" => Some(Language::Shell),
         "py" | "python" | "python3" => Some(Language::Python),
         "js" | "mjs" | "cjs" | "node" => Some(Language::JavaScript),
+        "go" => Some(Language::Go),
         _ => None,
     })
 }
@@ -80,6 +82,8 @@ fn linters(language: Language, file: &str, installed: &Path) -> Vec<Command> {
         file.split('/').any(|part| part == "tests" || part.starts_with("test_") || part.ends_with("_test.py"));
     match language {
         Language::Shell => vec![linter(Path::new("shellcheck"), &["--external-sources", "--source-path=SCRIPTDIR"])],
+        // `go vet` would need the other projects' source, in which the adapters are compiled.
+        Language::Go => vec![linter(Path::new("sh"), &["-c", r#"gofmt "$0" | diff "$0" -"#])],
         Language::JavaScript => {
             // The pages run in a browser, and the clients' checks on Node.js.
             let arguments =
