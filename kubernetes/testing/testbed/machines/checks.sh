@@ -1,5 +1,5 @@
 # Sourced by the steps that run inside the emulated machine.
-fail() { echo "FAILED: $*" >&2; journalctl -u rudder -n 40 --no-pager >&2; exit 1; }
+fail() { echo "FAILED: $*" >&2; for unit in rudder containerd; do journalctl -u $unit -n 60 --no-pager >&2; done; exit 1; }
 . ./wait.sh
 # Each attempt is expensive on an emulated CPU.
 poll_seconds=3
