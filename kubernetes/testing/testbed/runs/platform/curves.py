@@ -1,7 +1,7 @@
 """Draws the samples of a soak, and fails if a curve still rises: curves.py CHART SAMPLES…
 
 A curve rises if its median in the last sixth is above its upper quartile in the two sixths before, by 5 % and one unit.
-The unit allows for the pods' small logs and claims, which grow throughout.
+The unit allows for the pods' small logs, which grow throughout.
 """
 import json
 import statistics
@@ -9,6 +9,10 @@ import sys
 from pathlib import Path
 
 from matplotlib import pyplot
+
+# These two grow by design for longer than a soak, and then shrink. Their medians must stay below a limit instead: for the
+# store, 4 segments of the log and 16 tables that are not merged yet; for the backups, backup-max-size in machines.sh.
+LIMITS = {"store, MiB": 4 * 64 + 16 * 16, "backups, MiB": 112}
 
 hosts: dict[str, list[dict[str, float]]] = {
     Path(file).name.split("-")[0]: [json.loads(line) for line in Path(file).read_text().splitlines()] for file in sys.argv[2:]
@@ -25,7 +29,7 @@ for name, chart in zip(names, charts.flat, strict=True):
         sixth = max(len(values) // 6, 1)
         before, last = statistics.quantiles(values[-3 * sixth : -sixth])[2], statistics.median(values[-sixth:])
         print(f"{host}, {name}: {before:.1f}, then {last:.1f}")
-        if last > before * 1.05 + 1:
+        if last > LIMITS.get(name, before * 1.05 + 1):
             rising.append(f"{host}, {name}")
     chart.set_title(name)
     chart.set_ylim(bottom=0)

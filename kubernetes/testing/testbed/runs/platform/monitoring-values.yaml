@@ -7,7 +7,8 @@ grafana: {enabled: false, forceDeployDashboards: true}
 defaultRules:
   # node-exporter's alerts are about the machine that runs the test, not about the cluster.
   rules: {nodeExporterAlerting: false, network: false}
-  disabled: {PrometheusNotConnectedToAlertmanagers: true}
+  # So is the free space of claims, which lie on that machine's disk.
+  disabled: {PrometheusNotConnectedToAlertmanagers: true, KubePersistentVolumeFillingUp: true}
 kube-state-metrics:
   image: {tag: test}
 prometheus-node-exporter:

@@ -10,18 +10,31 @@ MIB = 2**20
 DIRECTORIES = {
     "store": "/var/lib/rudder/store",
     "backups": "/var/lib/rudder/backups",
-    "data directory": "/var/lib/rudder",
+    "rest of the data directory": "/var/lib/rudder",
     "pod logs": "/var/log/pods",
 }
+# The claims' data is the pods' own, and Prometheus keeps adding to it.
+NOT_IN_THE_REST = {"store", "backups", "volumes"}
 
 
 def disk_use(directory: str) -> float:
     blocks = 0
-    for parent, _, files in os.walk(directory):
+    for parent, directories, files in os.walk(directory):
+        if parent == "/var/lib/rudder":
+            directories[:] = set(directories) - NOT_IN_THE_REST
         for name in files:
             with contextlib.suppress(FileNotFoundError):
                 blocks += os.lstat(os.path.join(parent, name)).st_blocks
     return blocks * 512 / MIB
+
+
+def descriptors(process: Path) -> int:
+    """The store's tables are left out, because their number rises and falls with its size."""
+    count = 0
+    for descriptor in (process / "fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            count += descriptor.readlink().suffix != ".sst"
+    return count
 
 
 def sample() -> dict[str, float]:
@@ -35,7 +48,7 @@ def sample() -> dict[str, float]:
                 memory = "memory of DNS and Ingress, MiB" if name in ("rudder-dns", "rudder-ingress") else "memory, MiB"
                 values[memory] += int(status["RssAnon"].split()[0]) / 1024
                 values["threads"] += int(status["Threads"])
-                values["descriptors"] += len(os.listdir(process / "fd"))
+                values["descriptors"] += descriptors(process)
     values["cgroups"] = sum(1 for _ in os.walk("/sys/fs/cgroup/memory"))
     values["mounts"] = len(Path("/proc/mounts").read_text().splitlines())
     values["pod directories"] = len(os.listdir("/var/lib/kubelet/pods"))
