@@ -8,7 +8,8 @@ use crate::{
 /// The specs that need running containers.
 const NEED_CONTAINERS: &str = concat!(
     r"Webhook|Aggregator|Garbage collector.*\[Serial\]|all pods are removed|delete pod first|",
-    "OIDC discovery|into pods|projected service account|automount",
+    "OIDC discovery|into pods|projected service account|automount|",
+    r"CustomResourceFieldSelectors|Projected PodCertificate|ClusterTrustBundleProjection\] should",
 );
 
 pub async fn run(flags: &[String]) {
