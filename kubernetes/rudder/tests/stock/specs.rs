@@ -31,7 +31,9 @@ pub fn run_on_rudder(flags: &[String]) {
             if program == "etcd" { std::env::var_os("PINTLE_TEST_ETCD").unwrap().into() } else { upstream(program) };
         image::import_program(&path, destination, names).expect("containerd runs");
     }
-    run(ADMIN_CONF, flags, &[]);
+    // That spec always pulls its image, and this scene has no registry.
+    let flags = [&["--skip".to_owned(), "establish an mTLS connection".to_owned()], flags].concat();
+    run(ADMIN_CONF, &flags, &[]);
     server.stop();
 }
 
