@@ -6,6 +6,7 @@
 
 mod account;
 mod kernel;
+mod pace;
 
 use std::{
     collections::{BinaryHeap, HashMap},
@@ -25,6 +26,7 @@ use tokio::sync::Notify;
 pub use self::{
     account::{Account, Charge, Use},
     kernel::Queues,
+    pace::Pace,
 };
 
 const MAX_CONNECTIONS: usize = 20_000;
