@@ -105,12 +105,15 @@ impl Place {
         Compare::create_revision(self.key.clone()).equals(self.revision)
     }
 
-    /// Gives the place up.
+    /// Gives the place up. If the session ends first, the place goes with its lease.
     pub async fn leave(mut self) -> Result<()> {
         let txn = self.leaving();
         self.is_left = true;
         // Once more does nothing: the key that would be deleted is not there any more.
-        patiently(|| self.session.client().txn(txn.clone())).await.map(|_| ())
+        match self.session.unless_over(until_answered(self.session.client(), &txn)).await {
+            Ok(_) | Err(Error::LeaseGone(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// The key is another's that has taken it before us.

@@ -82,7 +82,7 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    pub fn keep(&self, route: &Route, id: LeaseId, expires: Option<Instant>) -> LeaseKeeper {
+    pub fn keep(&self, route: &Route, id: LeaseId, expires: Instant) -> LeaseKeeper {
         let (state, renewals) = watch::channel(State::Unknown);
         let lease = Lease { id, state, due: Instant::now(), sent: None, expires };
         let mut task = self.task.lock();
@@ -108,21 +108,19 @@ struct Lease {
     due: Instant,
     /// When the renewal was sent that is not answered yet.
     sent: Option<Instant>,
-    /// None: nobody has said how long it lasts.
-    expires: Option<Instant>,
+    expires: Instant,
 }
 
 impl Lease {
     /// When a renewal that is not answered counts as lost: early enough to ask another member.
     fn lost_at(&self, within: Duration) -> Option<Instant> {
         let sent = self.sent?;
-        let left = self.expires.map_or(within, |expires| expires.saturating_duration_since(sent));
+        let left = self.expires.saturating_duration_since(sent);
         Some(sent + left.min(within) / 2)
     }
 
     fn wakes_at(&self, within: Duration) -> Instant {
-        let next = self.lost_at(within).unwrap_or(self.due);
-        self.expires.map_or(next, |expires| expires.min(next))
+        self.lost_at(within).unwrap_or(self.due).min(self.expires)
     }
 }
 
@@ -196,7 +194,7 @@ impl Renewals {
         let now = Instant::now();
         for leases in self.leases.values_mut() {
             leases.retain(|lease| {
-                let is_over = lease.expires.is_some_and(|expires| expires <= now);
+                let is_over = lease.expires <= now;
                 if is_over {
                     lease.state.send_replace(State::Gone);
                 }
@@ -235,7 +233,7 @@ impl Renewals {
         let wake = |lease: &mut Lease| {
             let next = lease.wakes_at(within);
             // Without a stream nothing can be sent before the pause is over; but a lease may run out.
-            if has_stream { next } else { next.max(pause_until).min(lease.expires.unwrap_or(pause_until.max(next))) }
+            if has_stream { next } else { next.max(pause_until).min(lease.expires) }
         };
         // Those that nobody keeps any more are found in time.
         self.all().map(wake).min().unwrap_or_else(Instant::now)
@@ -253,7 +251,7 @@ impl Renewals {
         let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
         for lease in leases {
             let Some(sent) = lease.sent.take() else { continue };
-            lease.expires = Some(sent + ttl);
+            lease.expires = sent + ttl;
             lease.due = sent + ttl / 3;
             lease.state.send_replace(State::Renewed(answer));
         }

@@ -59,14 +59,14 @@ impl Client {
     }
 
     /// Keeps a lease alive from now on, until the keeper is dropped or the lease is gone. All leases that a client keeps
-    /// alive share a stream.
+    /// alive share a stream. As in etcd's client, the lease counts as gone if its first renewal is not answered in time.
     pub fn keep_alive(&self, id: LeaseId) -> LeaseKeeper {
-        self.keepers().keep(self.route(), id, None)
+        self.keep_alive_until(id, Instant::now() + self.route().request_timeout())
     }
 
     /// [`Client::keep_alive`] of a lease that is known to last until `expires`, as long as it is not renewed.
     pub(crate) fn keep_alive_until(&self, id: LeaseId, expires: Instant) -> LeaseKeeper {
-        self.keepers().keep(self.route(), id, Some(expires))
+        self.keepers().keep(self.route(), id, expires)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::server::{Etcd, Store, on_both};
 on_both! {
     a_lock_has_one_holder_at_a_time,
     a_lock_is_given_up_with_its_session_its_guard_and_its_future,
+    unlocking_ends_with_the_session_while_no_server_answers,
     each_leader_is_observed,
     money_is_neither_made_nor_lost,
     a_snapshot_sees_no_half_of_a_transaction,
@@ -86,6 +87,15 @@ async fn a_lock_is_given_up_with_its_session_its_guard_and_its_future(store: Sto
     assert!(!client.txn(late).await.unwrap().succeeded, "who has lost it can do no harm");
     assert_eq!(second.lock("other").await.map(|_| ()), Err(Error::LeaseGone(second.lease())));
     first.close().await.unwrap();
+}
+
+async fn unlocking_ends_with_the_session_while_no_server_answers(store: Store) {
+    let mut etcd = Etcd::of(store, 1).await;
+    let session = etcd.client().session(5).await.unwrap();
+    let lock = session.lock("name").await.unwrap();
+    etcd.kill(0);
+    soon(lock.unlock()).await.unwrap();
+    assert!(session.is_over());
 }
 
 async fn each_leader_is_observed(store: Store) {

@@ -233,6 +233,12 @@ async fn a_lease_nobody_renews_is_reported_as_gone() {
     keeper.gone().await;
 }
 
+#[tokio::test]
+async fn a_lease_whose_first_renewal_is_never_answered_is_reported_as_gone() {
+    let keeper = client(&[&fake::nobody()]).keep_alive(LeaseId(7));
+    timeout(Duration::from_secs(30), keeper.gone()).await.unwrap();
+}
+
 fn with_password(endpoints: &[&str]) -> Client {
     let credentials = Some(Credentials::Password { user: "ann".to_string(), password: "word".to_string() });
     Client::with_options(endpoints.iter().copied(), Options { credentials, ..Options::default() }).unwrap()
