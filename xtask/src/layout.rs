@@ -1,6 +1,9 @@
 //! Keeps the directories true to the architecture: which group of packages may depend on which, and their names.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use serde_json::Value;
 
@@ -35,6 +38,14 @@ const GROUPS: &[Group] = &[
     (RUDDER_TESTS, &[LIB, PINTLE, API, COMPONENTS, SHARED_TESTS]),
     // `xtask/features` names packages only for their features.
     (&["xtask"], &[LIB, DATA, TOOLS, SHARED_TESTS]),
+];
+
+/// Packages that must not reach these directories, even through other packages, although their groups would allow it.
+const APART: &[(&str, &[&str])] = &[
+    ("client", &["storage", "raft", "server"]),
+    ("kubernetes/cluster/addons", &["storage", "raft", "server"]),
+    ("kubernetes/cluster/node-agent", &["storage", "raft", "server"]),
+    ("kubernetes/data/volume-backup", &["kubernetes/data/backup"]),
 ];
 
 fn is_below(package: &Path, directories: &[&str]) -> bool {
@@ -82,6 +93,23 @@ fn groups_depend_only_on_the_groups_below_them() {
     }
     assert!(checked > 100, "the dependencies were not found");
     assert!(faults.is_empty(), "kubernetes/README.md has the rules: {faults:#?}");
+}
+
+#[test]
+fn packages_that_must_stay_apart_do_not_reach_each_other() {
+    let packages = workspace::packages(&root()).unwrap();
+    for (start, forbidden) in APART {
+        let mut open = vec![Path::new(start)];
+        let mut seen = HashSet::new();
+        while let Some(from) = open.pop() {
+            assert!(!is_below(from, forbidden), "{start} must not depend on {}", from.display());
+            let package = packages.iter().find(|package| directory(package) == from).unwrap();
+            let dependencies = package["dependencies"].as_array().unwrap().iter();
+            let linked =
+                dependencies.filter(|dependency| dependency["kind"].is_null() && dependency["optional"] == false);
+            open.extend(linked.filter_map(|dependency| relative(&dependency["path"])).filter(|to| seen.insert(*to)));
+        }
+    }
 }
 
 #[test]
