@@ -1,4 +1,4 @@
-//! Exponential backoff for loops that retry without end.
+//! Exponential backoff.
 
 use std::time::Duration;
 
@@ -30,6 +30,14 @@ impl Backoff {
     }
 }
 
+/// The delay of a [`Backoff`] after it has doubled this often, for callers that keep the count of their failures.
+pub fn delay(first: Duration, max: Duration, doublings: u32) -> Duration {
+    let mut backoff = Backoff::new(first, max);
+    // After 64 doublings, a millisecond has passed every limit.
+    backoff.delays.by_ref().take(doublings.min(64) as usize).for_each(drop);
+    backoff.next_delay().min(max)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -41,7 +49,9 @@ mod tests {
             let mut backoff = Backoff::new(first, max);
             for doublings in 0..24 {
                 assert_eq!(backoff.next_delay(), max.min(first * (1 << doublings)));
+                assert_eq!(delay(first, max, doublings), max.min(first * (1 << doublings)));
             }
+            assert_eq!((delay(first, max, u32::MAX), delay(max, first, 0)), (max, first));
             backoff.reset();
             assert_eq!(backoff.next_delay(), first);
         }

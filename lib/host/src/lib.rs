@@ -5,6 +5,7 @@
 //! | [`log_file`] | a log file that is rotated by size |
 //! | [`text`] | decodes text files as people save them |
 //! | [`files`], [`directory`] | small state files, with errors that name them; a directory into which people put files |
+//! | [`tree`] | walks and removes directory trees that others can change meanwhile |
 //! | [`name`], [`address`], [`families`] | the node's name and address; one value for each IP family |
 //! | [`memory`] | the memory that this process uses, and its limit |
 //! | [`privileges`], [`process`] | what this process may do, and how it gives that up; the kernel settings that its children inherit |
@@ -29,3 +30,4 @@ pub mod supervisor;
 pub mod systemd;
 pub mod task;
 pub mod text;
+pub mod tree;

@@ -31,8 +31,8 @@ use crate::{
     urls::Url,
 };
 
-/// The pause behind a failure doubles this often.
-const DOUBLINGS_MAX: u32 = 8;
+/// The pause after a failure doubles up to this.
+const MAX_PAUSE: Duration = Duration::from_secs(256);
 
 /// How to reach the registry, and the cluster's token there.
 #[derive(Debug, Clone)]
@@ -250,7 +250,7 @@ impl Session<'_> {
                 Ok(Err(status)) => status.message().to_string(),
                 Err(_) => "no answer in time".to_string(),
             };
-            let pause = Duration::from_secs(1 << DOUBLINGS_MAX.min(attempt));
+            let pause = host::backoff::delay(Duration::from_secs(1), MAX_PAUSE, attempt);
             tracing::warn!(what, reason, pause_s = pause.as_secs(), "retry connecting to discovery service");
             tokio::time::sleep(pause).await;
         }

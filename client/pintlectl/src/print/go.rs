@@ -22,28 +22,7 @@ pub fn size(bytes: i64) -> String {
 
 /// A duration: `1.5ms`, `2.000123s`, `1m2.5s`.
 pub fn duration(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    let decimal = |unit_nanos: u128, digits: usize| {
-        let text = format!("{}.{:0digits$}", nanos / unit_nanos, nanos % unit_nanos);
-        text.trim_end_matches('0').trim_end_matches('.').to_string()
-    };
-    match nanos {
-        0 => "0s".to_string(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => decimal(1_000, 3) + "µs",
-        1_000_000..1_000_000_000 => decimal(1_000_000, 6) + "ms",
-        1_000_000_000..60_000_000_000 => decimal(1_000_000_000, 9) + "s",
-        _ => {
-            let minutes = duration.as_secs() / 60;
-            let rest = duration - Duration::from_secs(minutes * 60);
-            let rest =
-                if rest < Duration::from_secs(1) { format!("{}s", rest.as_secs_f64()) } else { self::duration(rest) };
-            match minutes / 60 {
-                0 => format!("{minutes}m{rest}"),
-                hours => format!("{hours}h{}m{rest}", minutes % 60),
-            }
-        }
-    }
+    go_duration::format(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Bytes as `--hex` shows them: `\x61\x62`.

@@ -162,10 +162,6 @@ impl Nodes {
         &self.machines[node]
     }
 
-    pub fn machine_mut(&mut self, node: usize) -> &mut Machine {
-        &mut self.machines[node]
-    }
-
     pub fn switch(&self) -> &Switch {
         &self.switch
     }

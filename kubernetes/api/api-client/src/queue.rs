@@ -89,7 +89,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     pub fn retry(&self, key: K) {
         let mut state = self.state.lock();
         let failures = state.failures.entry(key.clone()).or_default();
-        let own = BASE_BACKOFF.saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(self.max_backoff);
+        let own = host::backoff::delay(BASE_BACKOFF, self.max_backoff, *failures);
         *failures = (*failures + 1).min(31);
         let now = Instant::now();
         state.bucket_full_at = state.bucket_full_at.max(now) + RETRY_EVERY;

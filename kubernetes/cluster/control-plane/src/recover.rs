@@ -78,7 +78,7 @@ pub async fn run(
         rename(&member, &old.join("member"))?;
     }
     if !member.exists() {
-        kubelet::remove_tree(&new)?;
+        host::tree::remove_tree(&new)?;
         let snapshot = work.join("snapshot.db");
         let saved = stop.run_until_cancelled(save_snapshot(data_dir, &old, &snapshot)).await;
         let records = saved.context("interrupted: run this again")??;
@@ -100,10 +100,7 @@ pub async fn run(
 /// Durable when it returns.
 fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::rename(from, to).with_context(|| from.display().to_string())?;
-    for directory in [from, to].into_iter().filter_map(Path::parent) {
-        fs::File::open(directory)?.sync_all()?;
-    }
-    Ok(())
+    Ok([from, to].into_iter().try_for_each(atomic_file::sync_parent)?)
 }
 
 /// The peer port stays closed, so no other member takes part. Returns the servers' records.

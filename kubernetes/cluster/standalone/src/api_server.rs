@@ -187,10 +187,8 @@ fn service_ranges(flags: &Flags) -> anyhow::Result<Vec<String>> {
 fn runtime_config(flags: &Flags) -> anyhow::Result<Vec<(String, bool)>> {
     let setting = |text: &String| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        let is_on = match value.trim().to_ascii_lowercase().as_str() {
-            "" | "1" | "t" | "true" => true,
-            "0" | "f" | "false" => false,
-            _ => bail!("{RUNTIME_CONFIG}: {text:?} is neither true nor false"),
+        let Some(is_on) = go_strconv::parse_bool(value.trim()).or(value.trim().is_empty().then_some(true)) else {
+            bail!("{RUNTIME_CONFIG}: {text:?} is neither true nor false");
         };
         Ok((if name.trim() == "api/v1" { "v1" } else { name.trim() }.to_owned(), is_on))
     };

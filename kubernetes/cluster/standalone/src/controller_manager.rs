@@ -129,7 +129,7 @@ pub fn tune(flags: &Flags, options: &mut Options) -> anyhow::Result<()> {
     if !flags.get(GARBAGE_COLLECTOR)? {
         options.controllers.insert(0, "-garbage-collector-controller".into());
     }
-    let is_on = |state: &str| matches!(state.to_ascii_lowercase().as_str(), "1" | "t" | "true");
+    let is_on = |state: &str| go_strconv::parse_bool(state) == Some(true);
     if flags.get(unsupported::FEATURE_GATES)?.iter().any(|(gate, state)| gate == WORKLOAD_GATE && is_on(state)) {
         enable_pod_groups(options);
     }

@@ -27,7 +27,7 @@
 //! | `metrics`, `status_cache`, `pod_feed`, `paths`, `options` | metrics, the pods' newest statuses and their changes, directories, flags |
 //! | `spec`, `hardware` | pure functions of a pod's spec; CPUs, NUMA nodes and huge pages |
 //! | `blocking` | threads for file system calls that may hang |
-//! | `disk`, `error`, `manifest`, `network_gate`, `termination`, `time`, `tree` | small shared types, YAML files, and safe access to directory trees |
+//! | `disk`, `error`, `manifest`, `network_gate`, `termination`, `time` | small shared types and YAML files |
 //!
 //! Invariants:
 //! - The runtime holds the state. Its labels and annotations have upstream's names, so a restarted kubelet, or
@@ -76,9 +76,9 @@ mod stats;
 mod status_cache;
 mod termination;
 mod time;
-mod tree;
 mod volume;
 
+use ::host::tree;
 pub use certificate::convert_client_key;
 pub use error::Error;
 pub use eviction::claims::stop_overfull_claims;
@@ -92,5 +92,4 @@ pub use run::{Embedding, run};
 pub use runtime::{RuntimeSettings, runtime_settings};
 pub use server::Extension;
 pub use standalone::{connect, renew_certificates, renewed, run_alone};
-pub use tree::{empty_directory, remove_tree};
 pub use volume::{image_file::offers::Offer, root::Root, workspace::Scratch};

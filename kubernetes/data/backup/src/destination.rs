@@ -117,7 +117,7 @@ impl Destination {
         let link = self.data_dir.backup_link();
         // A copy of the data directory that has followed links has a directory here.
         if !link.is_symlink() {
-            kubelet::remove_tree(&link)?;
+            host::tree::remove_tree(&link)?;
         }
         atomic_file::replace_link(&link, series).with_context(|| link.display().to_string())
     }

@@ -74,7 +74,7 @@ pub fn reset(data_dir: &DataDir, delete: bool) -> anyhow::Result<()> {
         if is_series(&path) {
             series::remove(&path)?;
         } else {
-            kubelet::remove_tree(&path)?;
+            host::tree::remove_tree(&path)?;
         }
     }
     for dir in restore::set_aside(data_dir) {

@@ -95,7 +95,7 @@ impl Keys {
             file.write_all(&BASE64_STANDARD.decode(contents)?)?;
             file.sync_all()?;
         }
-        Ok(File::open(pki)?.sync_all()?)
+        Ok(atomic_file::sync_directory(pki)?)
     }
 
     pub fn load(path: &Path, passphrase: Option<&str>) -> anyhow::Result<Self> {

@@ -230,7 +230,9 @@ impl Entry {
                 if self.failures > 0 {
                     self.warn(format!("{error:#}"));
                 }
-                self.retry_at = Instant::now() + BACKOFF_MAX.min(POLL_INTERVAL * ((1 << self.failures.min(8)) - 1));
+                // The wait for the next poll is part of the delay.
+                let delay = host::backoff::delay(POLL_INTERVAL, BACKOFF_MAX, self.failures);
+                self.retry_at = Instant::now() + (delay - POLL_INTERVAL);
                 (self.applied, self.failures) = (None, self.failures.saturating_add(1));
             }
         }

@@ -24,11 +24,11 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         remove(&data_dir.external_store_marker())?;
     }
     for entry in store_entries(&data_dir.store())? {
-        kubelet::remove_tree(&entry)?;
+        host::tree::remove_tree(&entry)?;
     }
     remove_if_empty(&data_dir.store());
     if data_dir.upgrades().exists() {
-        kubelet::remove_tree(&data_dir.upgrades())?;
+        host::tree::remove_tree(&data_dir.upgrades())?;
     }
     for file in data_dir.store_tls() {
         remove(&file)?;

@@ -206,7 +206,7 @@ pub(super) fn note_cluster_in_store(data_dir: &DataDir, cluster: &str) {
 pub(crate) fn clear_recovery(data_dir: &DataDir) -> anyhow::Result<()> {
     let work = data_dir.store().join("recovery");
     data_dir.keep_as_former_store(&work.join("old/member"))?;
-    Ok(kubelet::remove_tree(&work)?)
+    Ok(host::tree::remove_tree(&work)?)
 }
 
 /// Makes room for the store of a new member.
@@ -216,7 +216,7 @@ pub(crate) fn set_store_aside(data_dir: &DataDir) -> anyhow::Result<()> {
     if plan::keeps_store(&read_disk(data_dir)?) {
         return data_dir.keep_as_former_store(&member);
     }
-    Ok(kubelet::remove_tree(&member)?)
+    Ok(host::tree::remove_tree(&member)?)
 }
 
 /// Refuses a worker's join or start on a server, and on a copy of another worker.

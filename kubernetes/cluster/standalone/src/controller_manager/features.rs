@@ -54,7 +54,7 @@ pub fn switch<'a>(
     }
     for (gate, state) in gates {
         if let Some(switch) = find(gate) {
-            *(switch.field)(tuning) = matches!(state.to_ascii_lowercase().as_str(), "1" | "t" | "true");
+            *(switch.field)(tuning) = go_strconv::parse_bool(state) == Some(true);
         }
     }
     Ok(())

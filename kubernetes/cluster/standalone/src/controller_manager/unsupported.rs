@@ -92,11 +92,7 @@ pub fn reject(flags: &Flags) -> Result<(), flags::Error> {
     }
     for (gate, state) in flags.get(FEATURE_GATES)? {
         let invalid = |why: &str| FEATURE_GATES.invalid(&format!("{gate}={state}"), why);
-        let is_on = match state.to_ascii_lowercase().as_str() {
-            "1" | "t" | "true" => true,
-            "0" | "f" | "false" => false,
-            _ => return Err(invalid("it is neither true nor false")),
-        };
+        let is_on = go_strconv::parse_bool(&state).ok_or_else(|| invalid("it is neither true nor false"))?;
         match GATES.iter().find(|(known, _)| *known == gate.trim_start_matches("kube:")) {
             Some((_, fixed)) if *fixed != is_on => {
                 return Err(invalid(&format!("Rudder's controllers support only the default, {fixed}")));

@@ -62,28 +62,9 @@ fn format_map(map: &Labels) -> String {
         if !text.is_empty() {
             text.push('\n');
         }
-        let _ = write!(text, "{key}={}", quoted(value));
+        let _ = write!(text, "{key}={}", go_strconv::quote(value));
     }
     text
-}
-
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for character in text.chars() {
-        match character {
-            '"' => quoted.push_str("\\\""),
-            '\\' => quoted.push_str("\\\\"),
-            '\n' => quoted.push_str("\\n"),
-            '\r' => quoted.push_str("\\r"),
-            '\t' => quoted.push_str("\\t"),
-            control if u32::from(control) < 0x20 || u32::from(control) == 0x7f => {
-                let _ = write!(quoted, "\\x{:02x}", u32::from(control));
-            }
-            other => quoted.push(other),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 /// The value of a `resourceFieldRef`, in units of its divisor and rounded up. `own` is the container whose environment
@@ -124,9 +105,9 @@ mod tests {
 
     #[test]
     fn fields_are_quoted_and_resources_are_rounded_up() {
-        let pod = fixture(json!({"metadata": {"labels": {"b": "x\"y\n", "a": "1"}}}));
+        let pod = fixture(json!({"metadata": {"labels": {"b": "x\"y\n", "a": "1\u{c}\u{a0}"}}}));
         let context = Context { allocatable: Amounts { cpu: 2000, memory: 8 << 30, storage: 0 }, ..Context::default() };
-        assert_eq!(field(&pod, "metadata.labels", &context).unwrap(), "a=\"1\"\nb=\"x\\\"y\\n\"");
+        assert_eq!(field(&pod, "metadata.labels", &context).unwrap(), "a=\"1\\f\\u00a0\"\nb=\"x\\\"y\\n\"");
         assert!(field(&pod, "spec.containers", &context).is_err());
 
         let container = fixture(json!({"resources": {"limits": {"cpu": "1500m"}, "requests": {"memory": "100Mi"}}}));

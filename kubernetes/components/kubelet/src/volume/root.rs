@@ -3,8 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::Path,
     time::SystemTime,
@@ -200,7 +199,7 @@ impl Files for Root<'_> {
 }
 
 fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory).and_then(|opened| opened.sync_all()).map_err(at(directory))
+    atomic_file::sync_directory(directory).map_err(at(directory))
 }
 
 fn attribute(path: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {

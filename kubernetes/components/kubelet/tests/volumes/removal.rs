@@ -16,13 +16,13 @@ pub async fn removal_stops_at_mounts(_: &Api) {
         touch a/file a/in/file a/other/file b/bound b/file
         mount --bind data a/in/bound; mount --bind data/file b/bound; mount --bind data c");
     for (tree, mount) in [("a", "a/in/bound"), ("b", "b/bound"), ("c", "c")] {
-        let error = kubelet::remove_tree(&Path::new("/run/removal").join(tree)).unwrap_err();
+        let error = host::tree::remove_tree(&Path::new("/run/removal").join(tree)).unwrap_err();
         assert_eq!(error.to_string(), format!("/run/removal/{mount}: not removed: it is a mount point"));
         assert_eq!(error.kind(), ErrorKind::ResourceBusy);
     }
-    assert_eq!(kubelet::empty_directory(Path::new("/run/removal/a")).unwrap_err().kind(), ErrorKind::ResourceBusy);
+    assert_eq!(host::tree::empty_directory(Path::new("/run/removal/a")).unwrap_err().kind(), ErrorKind::ResourceBusy);
     assert_eq!(sh("cd /run/removal; find a b -type f | xargs; cat data/file"), "a/in/bound/file b/bound\nprecious");
-    kubelet::empty_directory(Path::new("/run/removal/c")).unwrap();
+    host::tree::empty_directory(Path::new("/run/removal/c")).unwrap();
     assert!(exists("/run/removal/c") && !exists("/run/removal/data/file"));
 }
 

@@ -28,12 +28,8 @@ impl Options {
             let last = entries.rfind(|(gate, _)| gate.trim().trim_start_matches("kube:") == name);
             let Some((_, state)) = last else { continue };
             let invalid = |why: &str| FEATURE_GATES.invalid(&format!("{name}={state}"), why);
-            match state.trim().to_ascii_lowercase().as_str() {
-                "1" | "t" | "true" => {}
-                "0" | "f" | "false" => {
-                    self.profiles.iter_mut().try_for_each(turn_off).map_err(|error| invalid(&error.to_string()))?;
-                }
-                _ => return Err(invalid("it is neither true nor false").into()),
+            if !go_strconv::parse_bool(state.trim()).ok_or_else(|| invalid("it is neither true nor false"))? {
+                self.profiles.iter_mut().try_for_each(turn_off).map_err(|error| invalid(&error.to_string()))?;
             }
         }
         Ok(())

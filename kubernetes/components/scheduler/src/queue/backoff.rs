@@ -11,7 +11,6 @@ pub struct Backoff {
 impl Backoff {
     /// The backoff after this number of failed attempts.
     pub fn after(self, attempts: u32) -> Duration {
-        let factor = 1u32.checked_shl(attempts.saturating_sub(1)).unwrap_or(u32::MAX);
-        self.initial.saturating_mul(factor).min(self.max)
+        host::backoff::delay(self.initial, self.max, attempts.saturating_sub(1))
     }
 }

@@ -1,7 +1,7 @@
 //! The third step of a restore: carries out the plan. The present store and keys are set aside.
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
@@ -134,7 +134,7 @@ fn install(plan: &Plan, data_dir: &DataDir, staging: &Staging) -> anyhow::Result
 fn move_into(path: &Path, dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     fs::rename(path, dir.join(path.file_name().unwrap_or_default()))?;
-    File::open(dir)?.sync_all()
+    atomic_file::sync_directory(dir)
 }
 
 pub(crate) fn set_aside(data_dir: &DataDir) -> Vec<PathBuf> {

@@ -36,7 +36,8 @@ enum Next {
 
 /// Only an automatic restore goes on after [`ATTEMPTS`]. Each attempt may download the whole volume, so it backs off.
 pub(super) fn retry_delay(failures: u32) -> Duration {
-    failures.checked_sub(ATTEMPTS).map_or(RETRY_DELAY, |more| Duration::from_secs((60u64 << more.min(6)).min(3600)))
+    let delay = |more| host::backoff::delay(Duration::from_mins(1), Duration::from_hours(1), more);
+    failures.checked_sub(ATTEMPTS).map_or(RETRY_DELAY, delay)
 }
 
 impl Step<'_> {

@@ -128,7 +128,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         remove_node(node, &kubelet).await?;
     }
     if options.volumes {
-        volumes.deletable().iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
+        volumes.deletable().iter().try_for_each(|volume| host::tree::remove_tree(volume))?;
     } else {
         volumes.record(root);
     }

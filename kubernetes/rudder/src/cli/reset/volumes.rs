@@ -67,7 +67,7 @@ impl Volumes {
 pub fn tidy(root: &Path, forgets: bool) -> anyhow::Result<()> {
     let files = Root(root);
     for name in files.list(WORKSPACE)?.iter().filter(|name| Scratch::is_own_name(name)) {
-        kubelet::remove_tree(&root.join(WORKSPACE).join(name))?;
+        host::tree::remove_tree(&root.join(WORKSPACE).join(name))?;
     }
     let left = disk::entries(&files)?;
     for volume in files.list(RECORDS)?.iter().filter_map(|name| volume_of_record(name)) {

@@ -12,8 +12,8 @@ use time::{Duration, OffsetDateTime};
 
 use crate::objects::status::until;
 
-const INITIAL_SECONDS: i64 = 10;
-const MAX_SECONDS: i64 = 600;
+const INITIAL: std::time::Duration = std::time::Duration::from_secs(10);
+const MAX: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// The failures since the last success.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,8 +45,8 @@ impl BackoffRecord {
     /// `None` if a pod may be created now.
     pub fn remaining(&self, now: OffsetDateTime) -> Option<std::time::Duration> {
         let last_failure = self.last_failure.filter(|_| self.failures > 0)?;
-        let doublings = (self.failures - 1).min(6);
-        until(last_failure + Duration::seconds((INITIAL_SECONDS << doublings).min(MAX_SECONDS)), now)
+        let doublings = u32::try_from(self.failures - 1).unwrap_or(u32::MAX);
+        until(last_failure + host::backoff::delay(INITIAL, MAX, doublings), now)
     }
 }
 

@@ -1,7 +1,10 @@
 //! Which orders may be placed now. The limits stay below Let's Encrypt's: 5 failed validations of a name in an hour,
 //! and 300 orders of an account in three hours. Times are seconds since the Unix epoch.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +21,9 @@ const ORDERS_AT_ONCE: usize = 8;
 const LONGEST_WAIT: i64 = 8 * DAY;
 
 /// The first and the longest delay after a failure.
-pub type Delays = (i64, i64);
-pub const ORDER_DELAYS: Delays = (5 * MINUTE, DAY);
-pub const ACCOUNT_DELAYS: Delays = (MINUTE, HOUR);
+pub type Delays = (Duration, Duration);
+pub const ORDER_DELAYS: Delays = (Duration::from_mins(5), Duration::from_hours(24));
+pub const ACCOUNT_DELAYS: Delays = (Duration::from_mins(1), Duration::from_hours(1));
 
 /// The limit on orders also bounds its size, to about 300 KiB.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -57,7 +60,7 @@ impl Backoff {
     /// Counts an attempt as failed before it is made, so that a crash does not lead to a quicker one.
     pub fn begin(&mut self, name: &str, (first, longest): Delays, now: i64) {
         let wait = self.waits.entry(name.into()).or_default();
-        wait.until = now + (first << wait.failures.min(16)).min(longest);
+        wait.until = now + host::backoff::delay(first, longest, wait.failures).as_secs() as i64;
         wait.failures = wait.failures.saturating_add(1);
     }
 

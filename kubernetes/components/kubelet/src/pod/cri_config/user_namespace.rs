@@ -92,7 +92,7 @@ mod tests {
         };
         assert_eq!((first("a", false), first("b", false)), (Some(65_536), Some(131_072)));
         assert_eq!((first("a", false), first("c", true)), (Some(65_536), None));
-        crate::remove_tree(&root.path().join("pods/a")).unwrap();
+        host::tree::remove_tree(&root.path().join("pods/a")).unwrap();
         assert_eq!(first("d", false), Some(65_536));
     }
 }

@@ -1,7 +1,5 @@
-//! Directory trees that a pod can change while root works on them. Every step goes from descriptor to descriptor, so
-//! that a directory replaced by a symbolic link cannot lead out of the tree.
-
-#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+//! Directory trees that a pod or a user can change while root works on them. Every step goes from descriptor to descriptor, so
+//! that a directory replaced by a symbolic link cannot lead out of the tree. The functions block.
 
 mod open;
 mod remove;
