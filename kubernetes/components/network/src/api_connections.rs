@@ -1,7 +1,8 @@
 //! Resets the pods' connections to an API server that has left the `kubernetes` Service.
 //!
 //! A server that is frozen or cut off closes nothing, and client libraries keep one connection for all their requests.
-//! Without its conntrack entry, the next packet of such a connection reaches another server, which resets it.
+//! Without its conntrack entry, the next packet of such a connection reaches another server, which resets it. A
+//! client that waits for a response sends no packet by itself, and would no longer get the server's, so it is tickled.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -9,9 +10,13 @@ use api_client::{Client, Informer, Selection};
 use api_types::discovery::EndpointSlice;
 use tracing::warn;
 
-use crate::kernel::{
-    Family, Protocol,
-    conntrack::{self, Flow},
+use crate::{
+    Error,
+    kernel::{
+        Family, Protocol,
+        conntrack::{self, Change, Flow},
+        tickle,
+    },
 };
 
 /// A server that stops in order has this long to finish its requests. The proxy updates its rules meanwhile.
@@ -35,10 +40,17 @@ pub async fn reset_stale(client: Client, service: IpAddr) {
         tokio::time::sleep(GRACE).await;
         let Some(current) = slices.get("default", "kubernetes") else { continue };
         for &server in lost.difference(&servers(&current)) {
-            let is_stale = move |flow: &Flow| flow.destination.ip() == service && flow.responder.ip() == server;
-            if let Err(error) = conntrack::delete_flows(Family::of(service), Some(Protocol::Tcp), is_stale).await {
+            if let Err(error) = reset(service, server).await {
                 warn!(%error, %server, "pods may keep their connections to an API server that is gone");
             }
         }
     }
+}
+
+async fn reset(service: IpAddr, server: IpAddr) -> Result<(), Error> {
+    let family = Family::of(service);
+    let change = move |flow: &Flow| {
+        (flow.destination.ip() == service && flow.responder.ip() == server).then_some(Change::Delete)
+    };
+    tickle(family, &conntrack::change_flows(family, Some(Protocol::Tcp), change).await?)
 }

@@ -65,7 +65,7 @@ pub async fn delete_flows(
     change_flows(family, protocol, move |flow| is_stale(flow).then_some(Change::Delete)).await.map(drop)
 }
 
-/// Like [`delete_flows`], with a choice of the change. Returns the connections that it has marked.
+/// Like [`delete_flows`], with a choice of the change. Returns the connections that it has changed.
 pub async fn change_flows(
     family: Family,
     protocol: Option<Protocol>,
@@ -89,7 +89,7 @@ fn change(
         nested(&mut request, FILTER, |filter| netlink::push(filter, FILTER_ORIGINAL, &BY_PROTOCOL.to_ne_bytes()));
     }
     let mut changes = Vec::new();
-    let mut marked = Vec::new();
+    let mut flows = Vec::new();
     netlink::request(&socket, GET, true, &request, |message| {
         let entry = message.get(header.len()..).unwrap_or_default();
         // Kernels before 5.8 ignore the filter.
@@ -110,14 +110,14 @@ fn change(
             if let Change::Mark(mark) = change {
                 netlink::push(&mut request, MARK, &mark.to_be_bytes());
                 changes.push((UPDATE, request));
-                marked.push(flow);
             } else {
                 changes.push((DELETE, request));
             }
+            flows.push(flow);
         }
         true
     })?;
-    let mut result = Ok(marked);
+    let mut result = Ok(flows);
     for (kind, request) in changes {
         match netlink::change_on(&socket, kind, 0, &request) {
             // A connection that is not found has ended meanwhile.

@@ -18,6 +18,7 @@ pub mod ruleset;
 pub mod socket;
 pub mod sysctl;
 mod table;
+mod tickle;
 pub mod wireguard;
 
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub use self::{
     netlink::RouteEvents,
     rule::Rule,
     table::{Table, delete_table},
+    tickle::tickle,
 };
 
 /// The bit of the connection mark by which the host firewall's rules recognize a connection to a Service.

@@ -2,12 +2,11 @@
 //!
 //! A client that waits for a response sends nothing, so it would never notice that its conntrack entry is gone, and it
 //! accepts only a reset with the right sequence number. So the entry gets a mark, for which a rule answers with a reset,
-//! and the client gets a stray SYN-ACK, to which it must respond (RFC 5961, section 4). CTDB calls that a tickle.
+//! and the client gets a tickle.
 
 use std::{
     collections::{BTreeSet, HashSet},
     convert::Infallible,
-    io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -18,8 +17,6 @@ use api_types::{
     core::Node,
     discovery::{Endpoint, EndpointSlice},
 };
-use etherparse::PacketBuilder;
-use socket2::{Domain, Socket, Type};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -34,6 +31,7 @@ use crate::{
         conntrack::{self, Change, Flow, TcpState},
         delete_table,
         rule::Statement,
+        tickle,
     },
     objects,
     retry::Retry,
@@ -143,8 +141,7 @@ async fn reset(table: &mut Table, mark: u32, endpoints: Arc<HashSet<SocketAddr>>
             TcpState::Open => Some(Change::Mark(mark)),
             TcpState::Closed => None,
         };
-        let marked = conntrack::change_flows(family, Some(Protocol::Tcp), change).await?;
-        tickle(family, &marked).map_err(|error| Error::Option(format!("cannot wake the clients: {error}")))?;
+        tickle(family, &conntrack::change_flows(family, Some(Protocol::Tcp), change).await?)?;
     }
     Ok(())
 }
@@ -159,23 +156,4 @@ fn rules(mark: u32) -> Commands {
         }
     }
     commands
-}
-
-/// Sends each client a SYN-ACK from the address that it has connected to. Conntrack makes no entry for such a packet.
-fn tickle(family: Family, flows: &[Flow]) -> io::Result<()> {
-    const TTL: u8 = 64;
-    let domain = if family == Family::V4 { Domain::IPV4 } else { Domain::IPV6 };
-    let socket = Socket::new(domain, Type::RAW, Some(libc::IPPROTO_RAW.into()))?;
-    for Flow { source: client, destination: server, .. } in flows {
-        let ip = match (server.ip(), client.ip()) {
-            (IpAddr::V4(from), IpAddr::V4(to)) => PacketBuilder::ipv4(from.octets(), to.octets(), TTL),
-            (IpAddr::V6(from), IpAddr::V6(to)) => PacketBuilder::ipv6(from.octets(), to.octets(), TTL),
-            _ => continue,
-        };
-        let mut packet = Vec::new();
-        ip.tcp(server.port(), client.port(), 0, 0).syn().ack(0).write(&mut packet, &[]).map_err(io::Error::other)?;
-        // The client may be gone or out of reach too.
-        let _ = socket.send_to_with_flags(&packet, &SocketAddr::new(client.ip(), 0).into(), libc::MSG_DONTWAIT);
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 use std::{
-    io::{ErrorKind, Write},
+    io::{ErrorKind, Read, Write},
     net::{TcpListener, TcpStream},
+    time::Duration,
 };
 
 use serde_json::json;
@@ -33,9 +34,16 @@ fn a_connection_to_an_api_server_that_has_left_is_reset() {
     });
     world.proxy();
     world.node.eventually("nft list table ip rudder-services | grep 192.168.7.9");
-    let mut connection = world.first.run(|| TcpStream::connect("10.96.0.1:443").unwrap());
+    let connect = || TcpStream::connect("10.96.0.1:443").unwrap();
+    let mut connection = world.first.run(connect);
+    // One of a pod and one of the node wait for a response, as a watch does.
+    let waiting = [world.first.run(connect), world.node.run(connect)];
 
     servers(&["10.1.0.3"]);
     let error = poll_blocking(|| connection.write(b"x").err().ok_or_else(|| "the connection is open".to_owned()));
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    for mut connection in waiting {
+        connection.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+    }
 }
