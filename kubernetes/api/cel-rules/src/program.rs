@@ -56,7 +56,7 @@ impl Program {
         limits::check_source(source)?;
         let may_be_deep = limits::may_be_deep(source);
         limits::with_stack(may_be_deep, || {
-            let expression = parse(source, !is_typed).map_err(|errors| syntax_error(source, &errors))?;
+            let expression = parse(source).map_err(|errors| syntax_error(source, &errors))?;
             limits::check_tree(&expression)?;
             let Checked { free, result_type, kinds, fixed_costs, sums, constant_error, errors } =
                 check(&expression, variables, is_typed);
@@ -80,10 +80,9 @@ impl Program {
     }
 }
 
-/// Upstream has no field names in backticks, but stored expressions may.
-fn parse(source: &str, has_backticks: bool) -> Result<IdedExpr, ParseErrors> {
+fn parse(source: &str) -> Result<IdedExpr, ParseErrors> {
     let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX as u16).enable_variadic_operator_asts(true);
-    parser.enable_optional_syntax(true).enable_ident_escape_syntax(has_backticks).parse(source)
+    parser.enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(source)
 }
 
 fn syntax_error(source: &str, ParseErrors { errors }: &ParseErrors) -> CompileError {
@@ -127,7 +126,7 @@ struct Positions(Option<Arc<SourceInfo>>);
 
 impl Positions {
     fn of(source: &str) -> Positions {
-        let errors = parse(&format!("{source}\n)"), true).err().map(|errors| errors.errors).unwrap_or_default();
+        let errors = parse(&format!("{source}\n)")).err().map(|errors| errors.errors).unwrap_or_default();
         Positions(errors.into_iter().find_map(|error| error.source_info))
     }
 

@@ -36,6 +36,7 @@ fn operators() {
         ("self.labels['a']", "\"b\""),
         ("true ? 'y' : 'n'", "\"y\""),
         ("1 / 0", "failed: division by zero"),
+        ("lists.range(-1)", "failed: lists.range: size must be non-negative, got -1"),
         ("9223372036854775807 + 1", "failed: integer overflow"),
         ("self.ports[7]", "failed: index out of bounds: 7"),
         ("self.none", "failed: no such key: none"),

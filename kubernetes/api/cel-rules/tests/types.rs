@@ -158,6 +158,7 @@ const ROWS: &[(&str, &str)] = &[
     ("{1: \"a\"}.all(k, k == 1)", ""),
     ("(true ? [1] : [dyn(1)])[0] + \"a\" == \"\"", ""),
     ("[[1], []].flatten().first().orValue(0) == 1", ""),
+    ("{'a.b': 1}.`a.b` == 1 && has(object.metadata.labels.`app.kubernetes.io/name`)", ""),
     ("variables.user.other == 1", ""),
     (
         "[[1], [dyn(1)]] == []",

@@ -36,7 +36,10 @@ fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>, budget: &Budget) -> Result<'a> {
 
 pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>> {
     if let ("lists.range", [Val::Int(count)]) = (name, args) {
-        let bytes = usize::try_from(*count).unwrap_or(0).saturating_mul(size_of::<Val<'_>>());
+        let Ok(size) = usize::try_from(*count) else {
+            return Some(Err(Failure::new(format!("lists.range: size must be non-negative, got {count}"))));
+        };
+        let bytes = size.saturating_mul(size_of::<Val<'_>>());
         return Some(budget.allocate(bytes).map(|()| Val::list((0..*count).map(Val::Int).collect())));
     }
     if let ("@in", [item, list]) = (name, args) {
