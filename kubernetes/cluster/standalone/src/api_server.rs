@@ -198,7 +198,7 @@ fn runtime_config(flags: &Flags) -> anyhow::Result<Vec<(String, bool)>> {
 fn feature_gates(flags: &Flags) -> Result<Vec<(String, bool)>, flags::Error> {
     let gate = |(name, value): (String, String)| {
         let invalid = |why: &str| FEATURE_GATES.invalid(&format!("{name}={value}"), why);
-        let is_on: bool = value.parse().map_err(|_| invalid("it is neither true nor false"))?;
+        let is_on = go_strconv::parse_bool(&value).ok_or_else(|| invalid("it is neither true nor false"))?;
         match schema::gates::gate(&name).filter(|_| is_on).and_then(|gate| gate.refusal()) {
             Some(reason) => Err(invalid(&reason)),
             None => Ok((name, is_on)),
