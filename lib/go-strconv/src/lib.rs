@@ -46,8 +46,8 @@ fn push_escaped(quoted: &mut String, character: char) {
         '\x0b' => quoted.write_str("\\v"),
         ' '..='~' => quoted.write_char(character),
         '\0'..='\x7f' => write!(quoted, "\\x{code:02x}"),
-        // Rust leaves printable characters unescaped too.
-        _ if character.escape_debug().count() == 1 => quoted.write_char(character),
+        // Rust leaves printable characters unescaped too, but a combining mark only after another character.
+        _ if format!("a{character}").escape_debug().count() == 2 => quoted.write_char(character),
         '\u{80}'..='\u{ffff}' => write!(quoted, "\\u{code:04x}"),
         _ => write!(quoted, "\\U{code:08x}"),
     };
@@ -72,5 +72,11 @@ mod tests {
             ["T", "True", "0", "tRUE", "yes", ""].map(parse_bool),
             [Some(true), Some(true), Some(false), None, None, None]
         );
+    }
+
+    #[test]
+    fn combining_marks_are_printable_and_invisible_characters_are_not() {
+        let marks = "\u{941}e\u{301} \u{2764}\u{fe0f}";
+        assert_eq!(quote(&format!("{marks}\u{a0}\u{200d}")), format!("\"{marks}\\u00a0\\u200d\""));
     }
 }
