@@ -42,13 +42,7 @@ use tokio::{
 };
 
 use self::{
-    access_log::AccessLog,
-    backend::Backends,
-    body::Spool,
-    budget::{Budget, Pace},
-    refusals::Refusals,
-    table::Table,
-    tls::Keys,
+    access_log::AccessLog, backend::Backends, body::Spool, budget::Budget, refusals::Refusals, table::Table, tls::Keys,
 };
 pub use self::{backend::is_allowed, workers::Workers};
 use crate::config::{Changes, Update};
@@ -114,7 +108,6 @@ impl Proxy {
 
     /// Accepts connections for the frontend on `port` until it is dropped. Those that it has accepted go on.
     pub async fn accept(self: Arc<Self>, listener: Arc<TcpListener>, port: u16) {
-        let mut pace = Pace::new();
         loop {
             match listener.accept().await {
                 Ok((stream, client)) => {
@@ -130,7 +123,6 @@ impl Proxy {
                     if self.budget.is_tight() {
                         worker.catch_up().await;
                     }
-                    pace.wait(&self.budget).await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use super::{Budget, Queues, Standing};
 
 /// A connection's task, buffers and socket.
-pub(super) const CONNECTION: usize = 24 * 1024;
+const CONNECTION: usize = 24 * 1024;
 /// A request's state, and its connection to the backend.
-pub(super) const REQUEST: usize = 32 * 1024;
+const REQUEST: usize = 32 * 1024;
 /// Moving this many bytes counts as progress, so that a trickle does not.
 const PROGRESS: u64 = 64 * 1024;
 /// The time that a connection waits for backends is divided by this. A flood of stalled clients also slows their backend

@@ -6,7 +6,6 @@
 
 mod account;
 mod kernel;
-mod pace;
 
 use std::{
     collections::{BinaryHeap, HashMap},
@@ -26,7 +25,6 @@ use tokio::sync::Notify;
 pub use self::{
     account::{Account, Charge, Use},
     kernel::Queues,
-    pace::Pace,
 };
 
 const MAX_CONNECTIONS: usize = 20_000;
