@@ -16,6 +16,7 @@ use api_types::{
     ApiObject, Json, Str,
     certificates::{CertificateSigningRequest, KeyUsage, RequestConditionType},
 };
+use host::tree::at;
 use rand::Rng;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
@@ -27,7 +28,6 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, pem::Pe
 use crate::{
     Options,
     metrics::{exposition::Page, operations::OPERATIONS},
-    tree::at,
 };
 
 pub const RETRY: Duration = Duration::from_secs(10);

@@ -78,7 +78,6 @@ mod termination;
 mod time;
 mod volume;
 
-use ::host::tree;
 pub use certificate::convert_client_key;
 pub use error::Error;
 pub use eviction::claims::stop_overfull_claims;

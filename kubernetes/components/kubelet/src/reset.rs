@@ -5,13 +5,13 @@
 use std::{collections::HashSet, fs, io, path::Path, time::Duration};
 
 use futures::future::BoxFuture;
+use host::tree::remove_tree;
 use tonic::{Code, Status};
 use tracing::info;
 
 use crate::{
     Error, Options,
     runtime::{Runtime, cri, labels},
-    tree::remove_tree,
     volume::{self, directories},
 };
 

@@ -6,6 +6,7 @@ use std::{path::Path, sync::atomic::AtomicBool};
 
 use api_client::{Client, Kubeconfig};
 use futures::future::BoxFuture;
+use host::tree::at;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -13,7 +14,6 @@ use crate::{
     Embedding, Error, Options,
     certificate::{self, Purpose},
     run::supervise,
-    tree::at,
 };
 
 /// Connects and runs the node until `stop`. A renewed certificate takes effect through a restart of the kubelet's

@@ -10,10 +10,10 @@ use std::{
     time::Duration,
 };
 
+use host::tree::at;
 use tracing::{error, warn};
 
 use super::Cgroups;
-use crate::tree::at;
 
 /// The watchdog writes its first argument to the files that follow, unless it reads a line. Its input is a socket, so
 /// `read` fails when this process is gone, and at the socket's timeout.

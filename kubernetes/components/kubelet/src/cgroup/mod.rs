@@ -33,6 +33,7 @@ use api_types::{
     ApiObject,
     core::{Pod, PodQOSClass},
 };
+use host::tree::at;
 use parking_lot::Mutex;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -45,7 +46,6 @@ use crate::{
         memory_qos::MemoryQos,
         resources::{self, Limits},
     },
-    tree::at,
 };
 pub use reconcile::{kubepods_limits, reconcile};
 use systemd::Systemd;

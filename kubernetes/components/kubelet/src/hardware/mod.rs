@@ -7,9 +7,9 @@ mod sets;
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-pub use sets::{CpuSet, NumaSet, format_list, parse_list};
+use host::tree::at;
 
-use crate::tree::at;
+pub use sets::{CpuSet, NumaSet, format_list, parse_list};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Hardware {

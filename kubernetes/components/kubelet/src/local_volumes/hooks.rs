@@ -7,6 +7,7 @@ use std::{collections::HashMap, fs, io, path::PathBuf};
 
 use api_client::Kind;
 use api_types::ApiObject;
+use host::tree::at;
 use tracing::warn;
 
 use super::{VolumeError, policy::Hook};
@@ -15,7 +16,6 @@ use crate::{
     host::Host,
     paths::pod_directory,
     runtime::{cri, labels},
-    tree::at,
     volume::{self, directories, gate},
 };
 

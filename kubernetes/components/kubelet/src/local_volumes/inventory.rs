@@ -19,6 +19,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use host::tree::at;
 use local_volume::{
     disk::{Files as _, entries},
     generation::Id,
@@ -30,7 +31,6 @@ use tokio::time::timeout;
 
 use crate::{
     Options, blocking,
-    tree::at,
     volume::{image_file::space, in_use, root::Root, trash},
 };
 

@@ -23,6 +23,7 @@ use std::{
 };
 
 use api_types::ApiObject as _;
+use host::tree::at;
 use local_volume::{
     disk::Disk,
     image::Image,
@@ -37,7 +38,6 @@ use crate::{
     disk::disk,
     host::Host,
     time::duration_text,
-    tree::at,
     volume::{
         gate,
         image_file::{

@@ -3,6 +3,7 @@
 use std::{collections::HashSet, fs, io, path::Path};
 
 use api_types::{ApiObject, core::Pod};
+use host::tree;
 use tracing::{debug, warn};
 
 use super::{log_links, restart_all, state::WorkerState};
@@ -15,7 +16,7 @@ use crate::{
         Observer,
         observed::{Observed, RuntimeContainer, RuntimeState, Sandbox},
     },
-    spec, tree, volume,
+    spec, volume,
 };
 
 /// Containers that no status or log request refers to. Of each name, the newest container and the newest one that has

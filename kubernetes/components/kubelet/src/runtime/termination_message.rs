@@ -61,7 +61,7 @@ async fn read(path: &Path, read: fn(&Path) -> Option<String>) -> String {
 fn message_tail(path: &Path) -> Option<String> {
     // A volume mounted at the message's path makes this a file of the pod's choice.
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    tail(crate::tree::open_regular(file).ok()?, MAX_LENGTH).map(|(text, _)| text)
+    tail(::host::tree::open_regular(file).ok()?, MAX_LENGTH).map(|(text, _)| text)
 }
 
 /// The last `limit` bytes, and whether the file has more.

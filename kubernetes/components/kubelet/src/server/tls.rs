@@ -4,6 +4,7 @@
 
 use std::{fs, io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
+use host::tree::at;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, SanType};
 use rustls::{
     ServerConfig,
@@ -22,7 +23,6 @@ use crate::{
     Error, Options,
     certificate::{self, Purpose},
     host::Host,
-    tree::at,
 };
 
 /// How often the certificate files are read again.

@@ -4,13 +4,13 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
+use host::tree::{self, Kind};
 use rustix::fs::{AtFlags, StatxFlags};
 
 use crate::{
     cgroup::activity::device_path,
     disk::{Disk, disk},
     runtime::cri,
-    tree::{self, Kind},
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

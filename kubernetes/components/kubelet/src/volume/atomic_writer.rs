@@ -16,6 +16,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use host::tree::{Kind, open_child, open_directory, proc_path, read_file, remove_tree, walk};
 use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
@@ -23,7 +24,6 @@ use rustix::{
 use time::{OffsetDateTime, macros::format_description};
 
 use super::ownership::set_access;
-use crate::tree::{Kind, open_child, open_directory, proc_path, read_file, remove_tree, walk};
 
 const DATA: &str = "..data";
 const NEXT: &str = "..data_tmp";

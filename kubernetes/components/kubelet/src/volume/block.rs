@@ -11,11 +11,12 @@ use std::{
     process::Command,
 };
 
+use host::tree::at;
+
 use super::{
     directories::{self, remove_entry},
     mounter,
 };
-use crate::tree::at;
 
 pub struct DeviceMap {
     pub link: PathBuf,

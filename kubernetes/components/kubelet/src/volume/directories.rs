@@ -11,10 +11,11 @@ use std::{
     path::Path,
 };
 
+use host::tree::at;
 use tracing::warn;
 
 use super::{mounter, ownership::set_access, trash};
-use crate::{Options, paths::pod_directory, tree::at};
+use crate::{Options, paths::pod_directory};
 
 pub const PRIVATE: u32 = 0o750;
 pub const PUBLIC: u32 = 0o755;

@@ -9,7 +9,7 @@ use crate::spec::downward_api;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cause includes the path: see [`crate::tree::at`].
+    /// The cause includes the path: see [`::host::tree::at`].
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("container runtime: {}", .0.message())]

@@ -7,6 +7,7 @@ use std::{
 };
 
 use api_types::{Str, core::KeyToPath};
+use host::tree::{Kind, at, open_directory, walk};
 use rustix::fs::{AtFlags, FileType};
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
 use crate::{
     Options,
     spec::{downward_api::Context, expansion::Budget, references::Sources},
-    tree::{Kind, at, open_directory, walk},
 };
 
 const DEFAULT_MODE: i32 = 0o644;

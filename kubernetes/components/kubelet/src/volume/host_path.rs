@@ -10,9 +10,10 @@ use std::{
 };
 
 use api_types::core::{HostPathType, HostPathVolumeSource};
+use host::tree::at;
 
 use super::{Error, Mounted, Request, directories, in_use, local_path, plugin::VolumePlugin, trash};
-use crate::{spec, tree::at};
+use crate::spec;
 
 impl VolumePlugin for HostPathVolumeSource {
     fn set_up(&self, request: &Request) -> Result<Mounted, Error> {

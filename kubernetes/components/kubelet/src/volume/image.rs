@@ -3,6 +3,7 @@
 
 use std::{io, path::Path};
 
+use host::tree::{open_directory, proc_path};
 use rustix::mount::MountFlags;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
 use crate::{
     Options,
     runtime::{Runtime, cri, snapshots},
-    tree::{open_directory, proc_path},
 };
 
 const PLUGIN: &str = "image";

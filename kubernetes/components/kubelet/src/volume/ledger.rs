@@ -11,6 +11,7 @@ use std::{
 
 use api_types::{ApiObject, core::PersistentVolumeClaim};
 use host::files;
+use host::tree::at;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -20,7 +21,6 @@ use super::claim::Persistent;
 use crate::{
     Options, blocking,
     options::eviction::{Amount, Signal},
-    tree::at,
 };
 
 /// The copy in the kubelet's directory, which outlasts a reboot.

@@ -5,6 +5,7 @@
 use std::{fs, path::Path};
 
 use api_types::core::LocalVolumeSource;
+use host::tree::at;
 
 use super::{
     Error, Mounted, Request,
@@ -13,7 +14,6 @@ use super::{
     directories, image_file, in_use, local_device, local_path, mounter,
     plugin::{VolumePlugin, propagates_to_host},
 };
-use crate::tree::at;
 
 impl VolumePlugin for LocalVolumeSource {
     fn set_up(&self, request: &Request) -> Result<Mounted, Error> {

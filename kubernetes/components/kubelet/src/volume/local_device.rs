@@ -12,6 +12,7 @@ use std::{
 
 use api_types::{ApiObject, core::LocalVolumeSource};
 use block_device::{ext4, system_command};
+use host::tree::at;
 
 use super::{
     Error, Mounted, Request,
@@ -20,7 +21,7 @@ use super::{
     in_use, mounter,
     plugin::plugin_directory,
 };
-use crate::{Options, paths::pod_directory, tree::at};
+use crate::{Options, paths::pod_directory};
 
 const POD_DEVICES: &str = "volumeDevices/kubernetes.io~local-volume";
 const DEVICES: &str = "plugins/kubernetes.io~local-volume/volumeDevices";

@@ -5,11 +5,12 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
+use host::tree::at;
 use local_volume::layout::{DEFAULT_ROOT, RECORDS, TRASH, WORKSPACE, root_of};
 use tracing::warn;
 
 use super::{Error, Request, claim::Persistent, directories, in_use, mounter, root::Root, trash};
-use crate::{blocking, tree::at};
+use crate::blocking;
 
 pub const OWNER_ONLY: u32 = 0o700;
 

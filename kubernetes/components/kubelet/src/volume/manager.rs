@@ -16,12 +16,10 @@ use std::{
 
 use api_client::{EventRecorder, Kind};
 use api_types::{Str, core::Pod};
+use host::tree::at;
 use tokio::sync::{RwLock, watch};
 
-use crate::{
-    blocking::{self, Locks, Work},
-    tree::at,
-};
+use crate::blocking::{self, Locks, Work};
 
 /// How long an operation may take before an event reports it.
 pub const PATIENCE: Duration = Duration::from_secs(10);

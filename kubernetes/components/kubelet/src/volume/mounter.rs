@@ -11,6 +11,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use host::tree::{at, mount_id, open_directory, proc_path};
 use rustix::{
     fs::{AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags},
     mount::{MountFlags, MountPropagationFlags, UnmountFlags},
@@ -18,7 +19,6 @@ use rustix::{
 use tracing::warn;
 
 use super::Error;
-use crate::tree::{at, mount_id, open_directory, proc_path};
 
 pub fn mount(source: &Path, target: &Path, fs_type: &str, flags: MountFlags, data: &str) -> io::Result<()> {
     let data = CString::new(data).map_err(at(target))?;

@@ -6,10 +6,10 @@ use std::{
 };
 
 use api_types::core::Pod;
+use host::tree::open_directory;
 use rustix::io::Errno;
 
 use super::atomic_writer::{clean_path, create_directory};
-use crate::tree::open_directory;
 
 /// The mounts that a container has below its mount of this volume, as paths in the volume.
 fn mount_points<'a>(pod: &'a Pod, volume: &'a str) -> impl Iterator<Item = PathBuf> + 'a {

@@ -13,13 +13,11 @@ use std::{
 };
 
 use api_types::core::{Pod, PodFSGroupChangePolicy};
+use host::tree::{Kind, at, mount_id, open_directory, proc_path, walk};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat};
 use tracing::warn;
 
-use crate::{
-    spec,
-    tree::{Kind, at, mount_id, open_directory, proc_path, walk},
-};
+use crate::spec;
 
 const DIRECTORY_BITS: u32 = 0o2770;
 const FILE_BITS: u32 = 0o660;

@@ -9,6 +9,7 @@ use std::{
     time::SystemTime,
 };
 
+use host::tree::{at, mount_id, open_child, open_directory};
 use local_volume::{
     disk::{Disk, Files},
     held::{Stamp, Stat},
@@ -23,10 +24,7 @@ use rustix::{
 use serde::Deserialize;
 
 use super::directories;
-use crate::{
-    blocking::Locks,
-    tree::{at, mount_id, open_child, open_directory},
-};
+use crate::blocking::Locks;
 
 /// The extended attributes that release 0.4 has given a volume's directory: its name, and a [`StoredMark`].
 const NAME_ATTRIBUTE: &str = "user.rudder.volume";

@@ -6,9 +6,10 @@
 use std::{collections::BTreeSet, fs, io, path::Path};
 
 use api_types::core::{PersistentVolumeAccessMode, Pod, PodSELinuxChangePolicy, SELinuxOptions, Volume};
+use host::tree::at;
 
 use super::claim::{self, Persistent};
-use crate::{Options, tree::at};
+use crate::Options;
 
 /// The context that a pod wants a mount to have, if any. An error counts only for a volume that takes the option.
 pub type Wanted = Result<Option<String>, Error>;

@@ -13,6 +13,7 @@ use api_types::{
     ApiObject,
     core::{Pod, VolumeMount},
 };
+use host::tree::{open_beneath, open_child, open_directory, proc_path, remove_tree};
 use rustix::{
     fs::{FileType, Mode},
     io::Errno,
@@ -23,7 +24,6 @@ use crate::{
     Options, blocking,
     paths::pod_directory,
     spec::expansion::{Budget, expand},
-    tree::{open_beneath, open_child, open_directory, proc_path, remove_tree},
 };
 
 /// The path that a volume mount selects, which is empty for the whole volume. A variable without a value is an error,

@@ -2,6 +2,8 @@
 
 use std::{io, path::Path};
 
+use host::tree::remove_tree;
+
 use super::{
     Error,
     directories::{names, remove_entry},
@@ -9,7 +11,7 @@ use super::{
     manager::for_pod,
     mounter,
 };
-use crate::{Options, paths::pod_directory, runtime::Runtime, tree::remove_tree};
+use crate::{Options, paths::pod_directory, runtime::Runtime};
 
 /// The subject of the calls that tear a pod down. No volume has this name.
 pub(super) const TEARDOWN: &str = "~teardown";

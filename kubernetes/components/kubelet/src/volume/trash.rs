@@ -17,6 +17,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use host::tree::{at, remove_tree};
 use local_volume::{
     disk::Files as _,
     layout::{self, DEFAULT_ROOT, Spot, TRASH},
@@ -29,7 +30,6 @@ use super::root::Root;
 use crate::{
     Options, blocking,
     disk::{Disk, disk},
-    tree::{at, remove_tree},
 };
 
 /// The file in the kubelet's directory that lists the roots other than the default one.

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use host::tree::remove_tree;
 use local_volume::{
     disk::{Files as _, entries},
     layout::WORKSPACE,
@@ -23,7 +24,7 @@ use tokio::{sync::Notify, time::timeout};
 use tracing::debug;
 
 use super::{directories, in_use, local_path, mounter, root::Root, trash};
-use crate::{Options, blocking, tree::remove_tree};
+use crate::{Options, blocking};
 
 const DATA: &str = "data";
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);

@@ -14,11 +14,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::tree::at;
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
 use super::{Managers, state::State};
-use crate::tree::at;
 
 pub const DEVICES_FILE: &str = "kubelet_internal_checkpoint";
 pub const CPU_FILE: &str = "cpu_manager_state";

@@ -18,7 +18,7 @@ pub enum Error {
 
 /// Returns `None` if the file or the key is missing, or the value is empty.
 pub fn read(volume: &Path, path: &str, key: &str) -> Result<Option<String>, Error> {
-    let bytes = match crate::tree::read_file(volume, Path::new(path), MAX_SIZE + 1) {
+    let bytes = match ::host::tree::read_file(volume, Path::new(path), MAX_SIZE + 1) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };

@@ -5,11 +5,12 @@
 use std::{fs, io, path::Path};
 
 use api_client::{Body, body};
+use host::tree;
 use http::{HeaderValue, Response, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{Chunks, HttpError, chunks, note, text_response};
-use crate::{server::unknown_path, tree};
+use crate::server::unknown_path;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 

@@ -17,16 +17,14 @@ use std::{
 };
 
 use api_types::Str;
+use host::tree::at;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::{
-    tree::at,
-    volume::{
-        block::DeviceMap,
-        directories::{self, names, remove_entry},
-        mounter,
-    },
+use crate::volume::{
+    block::DeviceMap,
+    directories::{self, names, remove_entry},
+    mounter,
 };
 
 const PLUGIN: &str = "plugins/kubernetes.io/csi";

@@ -13,11 +13,12 @@ use std::{
     time::Duration,
 };
 
+use host::tree::at;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{Cause, exec, is_driver_directory};
-use crate::{Options, tree::at};
+use crate::Options;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How many characters of a driver's text are shown.

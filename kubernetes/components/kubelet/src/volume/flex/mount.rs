@@ -82,7 +82,7 @@ fn directory(request: &Request, source: &Source) -> Result<PathBuf, Cause> {
 fn bind_device_mount(request: &Request, source: &Source, path: &Path) -> Result<(), Cause> {
     let plugin = request.options.root_dir.join("plugins/kubernetes.io/flexvolume");
     let device_mount = plugin.join(source.driver.as_str()).join("mounts").join(request.name());
-    fs::metadata(&device_mount).map_err(crate::tree::at(&device_mount)).map_err(Cause::DefaultMount)?;
+    fs::metadata(&device_mount).map_err(::host::tree::at(&device_mount)).map_err(Cause::DefaultMount)?;
     mounter::bind(&device_mount, path, propagates_to_host(request.pod)).map_err(Cause::DefaultMount)
 }
 

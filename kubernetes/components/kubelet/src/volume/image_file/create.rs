@@ -10,12 +10,12 @@ use std::{
 };
 
 use block_device::{ext4, loop_device};
+use host::tree::at;
 use local_volume::image::{self, Image};
 
 use super::space;
 use crate::{
     Options, blocking,
-    tree::at,
     volume::{directories, local_path::OWNER_ONLY, mounter, workspace::Scratch},
 };
 

@@ -9,12 +9,13 @@ use std::{
 };
 
 use block_device::system_command;
+use host::tree::at;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
     process::ChildStdout,
 };
 
-use crate::{tree::at, volume::directories};
+use crate::volume::directories;
 
 /// Its input is a socket, so `read` fails when the parent has closed that or is gone, and at the socket's timeout.
 const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE

@@ -33,6 +33,7 @@ use std::{
 };
 
 use block_device::{ext4, loop_device};
+use host::tree::at;
 use local_volume::{
     image::{self, Image},
     replicas::Demand,
@@ -45,7 +46,7 @@ use tokio::{
 use tracing::warn;
 
 use super::{directories, in_use, local_path::OWNER_ONLY, mounter};
-use crate::{Options, blocking, tree::at};
+use crate::{Options, blocking};
 
 const OPEN: &str = "/run/rudder-volumes";
 const DEVICE: &str = "device";

@@ -10,6 +10,7 @@ use std::{
 
 use api_types::core::NodeConditionType;
 use block_device::{drbd, ext4, image::allocated, loop_device};
+use host::tree::at;
 use local_volume::{
     disk::entries,
     image::{self, Room},
@@ -20,7 +21,6 @@ use parking_lot::Mutex;
 use crate::{
     Options, blocking,
     disk::{Disk, disk},
-    tree::at,
     volume::{root::Root, trash},
 };
 

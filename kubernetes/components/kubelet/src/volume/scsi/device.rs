@@ -8,15 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use host::tree::at;
 use rustix::fs::{Mode, OFlags};
 
 use block_device::system_command;
 
 use super::Error;
-use crate::{
-    tree::at,
-    volume::{directories::names, mounter},
-};
+use crate::volume::{directories::names, mounter};
 
 /// How long the kernel, udev or multipathd may take to create a device.
 const APPEARANCE_TIMEOUT: Duration = Duration::from_secs(10);

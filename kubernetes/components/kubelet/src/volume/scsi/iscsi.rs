@@ -10,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::tree::at;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -19,7 +20,7 @@ use super::{
     iscsiadm::{self, Credentials},
     records::digest,
 };
-use crate::{blocking, tree::at, volume::directories::names};
+use crate::{blocking, volume::directories::names};
 
 const SESSIONS: &str = "/sys/class/iscsi_session";
 

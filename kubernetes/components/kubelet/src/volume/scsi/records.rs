@@ -9,17 +9,15 @@ use std::{
     sync::Arc,
 };
 
+use host::tree::at;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{fc, iscsi};
-use crate::{
-    tree::at,
-    volume::{
-        directories::{self, names, remove_entry},
-        in_use,
-    },
+use crate::volume::{
+    directories::{self, names, remove_entry},
+    in_use,
 };
 
 const RECORDS: &str = "plugins/rudder.io~scsi";

@@ -8,12 +8,12 @@ use std::{
 };
 
 use api_types::{ApiObject, core::Pod};
+use host::tree::at;
 
 use super::{Credentials, Error, Volume, device, iscsi::Resolved, records::Address};
 use crate::{
     Options,
     paths::pod_directory,
-    tree::at,
     volume::{
         self, Mounted,
         directories::{self, names, remove_entry},
