@@ -162,3 +162,13 @@ fn a_stored_policy_works_although_a_new_one_would_be_refused() {
     assert!(unreadable(&policy, Some(&policy)).is_empty());
     assert_eq!(validate(&Policy::new(&policy), &json!({}), "ann"), Verdict::default());
 }
+
+#[test]
+fn a_stored_policy_can_use_a_variable_whose_name_is_reserved() {
+    let policy = Policy::new(&json!({"spec": {
+        "variables": [{"name": "namespace", "expression": "object.?namespace"}],
+        "validations": [{"expression": "variables.namespace.orValue('') == 'a'"}],
+    }}));
+    assert_eq!(validate(&policy, &json!({"namespace": "a"}), "ann"), Verdict::default());
+    assert_eq!(validate(&policy, &json!({}), "ann").denials.len(), 1);
+}

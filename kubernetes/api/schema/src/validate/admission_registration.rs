@@ -332,7 +332,7 @@ pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
         let expression = variable.at("expression");
         if name.text().trim().is_empty() {
             name.required("name is not specified");
-        } else if !formats::c_identifier(name.text()).is_empty() {
+        } else if !is_cel_identifier(name.text()) {
             name.invalid("must be a valid CEL identifier");
         }
         if expression.text().trim().is_empty() {
@@ -344,6 +344,12 @@ pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
     } else {
         validations(spec, policy.at("metadata").at("name"));
     }
+}
+
+fn is_cel_identifier(name: &str) -> bool {
+    const RESERVED: &str = "as break const continue else false for function if import in let loop namespace null \
+                            package return true var void while";
+    formats::c_identifier(name).is_empty() && !RESERVED.split(' ').any(|word| word == name)
 }
 
 /// Rejects operations that a mutating policy cannot match: a DELETE has no object to mutate.

@@ -46,3 +46,20 @@ fn a_long_attach_error_is_refused_with_its_own_limit() {
     let found = errors("storage.k8s.io", "volumeattachments", &attachment, None, "attachError");
     assert_eq!(found, ["message: Too long: may not be more than 1024 bytes"]);
 }
+
+#[test]
+fn a_policy_variable_cannot_have_a_reserved_name_even_if_it_had_it_before() {
+    let policy = |name: &str| json!({"spec": {"variables": [{"name": name, "expression": "1"}]}});
+    for plural in ["validatingadmissionpolicies", "mutatingadmissionpolicies"] {
+        let check =
+            |new: &Value, old: Option<&Value>| errors("admissionregistration.k8s.io", plural, new, old, "variables");
+        for name in ["namespace", "true", "in", "while"] {
+            let reserved = policy(name);
+            let expected = [format!("name: Invalid value: \"{name}\": must be a valid CEL identifier")];
+            assert_eq!(check(&reserved, None), expected);
+            assert_eq!(check(&reserved, Some(&reserved)), expected);
+        }
+        assert_eq!(check(&policy("Namespace"), None), [""; 0]);
+        assert_eq!(check(&policy("namespaces"), None), [""; 0]);
+    }
+}
