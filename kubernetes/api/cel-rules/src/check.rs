@@ -176,7 +176,7 @@ impl<'a> Checker<'a> {
                     return type_of_type(name);
                 }
                 let operand = self.visit(&select.operand);
-                let field = self.field(id, &operand, &select.field);
+                let field = self.selection(id, &operand, &select.field, false);
                 if select.test { Type::named("bool") } else { field }
             }
             Expr::Call(call) => self.call(id, call),
@@ -217,6 +217,16 @@ impl<'a> Checker<'a> {
         !self.is_typed || self.variables.iter().any(|(name, _)| *name == library)
     }
 
+    /// The type of `operand.name`, or with `is_optional` of `operand.?name`. It looks into one optional only.
+    fn selection(&mut self, id: u64, operand: &Type, name: &str, is_optional: bool) -> Type {
+        let field = match self.known.resolve(operand) {
+            Type::Named(kind, parts) if kind == "optional_type" && parts.len() == 1 => self.field(id, &parts[0], name),
+            _ if is_optional => self.field(id, operand, name),
+            _ => return self.field(id, operand, name),
+        };
+        Type::with("optional_type", vec![field])
+    }
+
     fn field(&mut self, id: u64, operand: &Type, name: &str) -> Type {
         match self.known.resolve(operand) {
             Type::Dyn | Type::Free(_) => Type::Dyn,
@@ -226,7 +236,6 @@ impl<'a> Checker<'a> {
             },
             Type::Named(kind, parts) => match (kind.as_ref(), parts.as_slice()) {
                 ("map", [_, value]) => value.clone(),
-                ("optional_type", [inner]) => Type::with("optional_type", vec![self.field(id, inner, name)]),
                 (JSON_PATCH, _) if JSON_PATCH_STRINGS.contains(&name) => Type::named("string"),
                 (kind, _) if is_constructor(kind) => Type::Dyn,
                 ("kubernetes.authorization.Authorizer", _) if name == "requestResource" => {
@@ -370,9 +379,7 @@ impl<'a> Checker<'a> {
             && let Some(field) = text(field)
         {
             let operand = self.visit(operand);
-            let found = self.field(id, &operand, field);
-            let is_optional = matches!(&found, Type::Named(kind, _) if kind == "optional_type");
-            return if is_optional { found } else { Type::with("optional_type", vec![found]) };
+            return self.selection(id, &operand, field, true);
         }
         let is_available = |name: &String| !name.starts_with("jsonpatch.") || self.has_library(JSON_PATCH);
         let qualified = qualified_function(call).filter(is_available);

@@ -1,15 +1,14 @@
 //! The interpreter, with runtime cost tracking.
 
 mod macros;
+mod path;
 
 use std::rc::Rc;
 
-use cel::common::ast::{
-    CallExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, ListExpr, LiteralValue, SelectExpr, StructExpr, operators,
-};
+use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, ListExpr, StructExpr, operators};
 
 use crate::budget::Budget;
-use crate::check::{name_of, qualified_function, qualified_type};
+use crate::check::qualified_function;
 use crate::failure::Failure;
 use crate::functions;
 use crate::program::Program;
@@ -58,7 +57,7 @@ impl<'a> Interpreter<'_, 'a> {
         let value = match &expression.expr {
             Expr::Literal(literal) => Ok(Val::of_literal(literal)),
             Expr::Ident(name) => self.variable(name, 1, scope),
-            Expr::Select(select) => self.select(select, scope),
+            Expr::Select(select) => self.select(select, scope).map(|path| path.value),
             Expr::Call(call) => self.call(expression.id, call, scope),
             Expr::Comprehension(fold) => self.fold(fold, scope),
             Expr::List(list) => self.list(expression.id, list, scope),
@@ -91,29 +90,6 @@ impl<'a> Interpreter<'_, 'a> {
         }
         let value = self.variables.get(name).or_else(|| functions::type_named(name).map(Val::Type));
         value.ok_or_else(|| Failure::new(format!("no such attribute(s): {name}")))
-    }
-
-    fn select(&self, select: &'a SelectExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        if let Some(name) = qualified_type(select) {
-            return Ok(Val::Type(name));
-        }
-        let operand = self.value(&select.operand, scope)?;
-        self.charge_selection(&operand, &select.field, u64::from(!select.test))?;
-        match find_field(&operand, &select.field)? {
-            found if select.test => Ok(Val::Bool(found.is_some())),
-            found if matches!(operand, Val::Optional(_)) => Ok(Val::Optional(found.map(Rc::new))),
-            None if operand.as_constructed().is_some() => Ok(Val::Null),
-            found => found.ok_or_else(|| Failure::new(format!("no such key: {}", select.field))),
-        }
-    }
-
-    fn charge_selection(&self, operand: &Val<'a>, name: &str, cost: u64) -> std::result::Result<(), Failure> {
-        match operand {
-            Val::Optional(Some(inner)) => return self.charge_selection(inner, name, cost),
-            Val::Map(_) | Val::Host(_) => self.budget.visit(operand.len().unwrap_or(1) * (1 + name.len() / 64))?,
-            _ => self.budget.allocate(name.len())?,
-        }
-        self.budget.spend(cost)
     }
 
     fn fixed_cost(&self, id: u64) -> Option<u64> {
@@ -160,13 +136,12 @@ impl<'a> Interpreter<'_, 'a> {
 
     fn call(&self, id: u64, call: &'a CallExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
         match (call.func_name.as_str(), call.args.as_slice()) {
-            (operators::CONDITIONAL, [condition, yes, no]) => self.conditional(condition, yes, no, scope),
             (name @ (operators::LOGICAL_AND | operators::LOGICAL_OR), args) => {
                 self.logic(name == operators::LOGICAL_OR, args, scope)
             }
             (operators::NOT_STRICTLY_FALSE, [argument]) => self.not_strictly_false(argument, scope),
-            (operators::OPT_SELECT, [operand, field]) => self.optional_select(operand, field, scope),
             ("or" | "orValue", [_]) => self.or_else(call, scope),
+            _ if path::is_step(call) => self.step(call, scope).map(|path| path.value),
             _ if macros::is_macro(call) => self.macro_call(call, scope),
             _ => self.function(id, call, scope),
         }
@@ -191,10 +166,6 @@ impl<'a> Interpreter<'_, 'a> {
                 self.budget.spend(host.cost(name))?;
                 host.call(name, arguments).unwrap_or_else(|| Err(Failure::no_overload()))
             }
-            (operators::OPT_INDEX, [operand, key], _) => {
-                self.budget.spend(1)?;
-                functions::optional_index(operand, key, self.budget)
-            }
             ("sum", [list], _) if list.is_list() && list.is_empty() => Ok(functions::zero(self.program.sums.get(&id))),
             (_, _, Some(cost)) => {
                 self.budget.spend(cost)?;
@@ -210,22 +181,8 @@ impl<'a> Interpreter<'_, 'a> {
         match self.value(call.target.as_deref().ok_or_else(Failure::no_overload)?, scope)? {
             Val::Optional(None) => self.value(&call.args[0], scope),
             Val::Optional(Some(value)) if call.func_name == "orValue" => Ok(Rc::unwrap_or_clone(value)),
-            value => Ok(value),
-        }
-    }
-
-    fn conditional(
-        &self,
-        condition: &'a IdedExpr,
-        yes: &'a IdedExpr,
-        no: &'a IdedExpr,
-        scope: Enclosing<'_, 'a>,
-    ) -> Result<'a> {
-        let branch = if self.condition(condition, scope)? { yes } else { no };
-        // Upstream does not charge for a variable as a branch.
-        match name_of(branch) {
-            Some(name) => self.variable(name, 0, scope),
-            None => self.value(branch, scope),
+            value @ Val::Optional(_) => Ok(value),
+            _ => Err(Failure::no_overload()),
         }
     }
 
@@ -257,14 +214,6 @@ impl<'a> Interpreter<'_, 'a> {
             Err(Failure::TooCostly) => Err(Failure::TooCostly),
             value => Ok(Val::Bool(value != Ok(false))),
         }
-    }
-
-    fn optional_select(&self, operand: &'a IdedExpr, field: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        let name = if let Expr::Literal(LiteralValue::String(field)) = &field.expr { field.inner() } else { "" };
-        let operand = self.value(operand, scope)?;
-        let found = find_field(&operand, name)?;
-        self.charge_selection(&operand, name, u64::from(found.is_some()))?;
-        Ok(Val::Optional(found.map(Rc::new)))
     }
 }
 
@@ -321,16 +270,5 @@ impl<'a> MapBuilder<'a> {
 
     fn finish(self, budget: &Budget) -> Result<'a> {
         Val::Map(Rc::new(self.entries)).checked(budget)
-    }
-}
-
-/// Looks up a field, also through an optional. Scalars have no fields. Only the fields of a schema have escaped names.
-fn find_field<'a>(operand: &Val<'a>, name: &str) -> std::result::Result<Option<Val<'a>>, Failure> {
-    match operand {
-        Val::Optional(Some(value)) => find_field(value, name),
-        Val::Host(host) => host.field(name).transpose(),
-        Val::Array(..) | Val::List(_) => Err(Failure::new("unsupported index type 'string' in list")),
-        Val::Object(_, Some(rules)) => Ok(operand.field(name, !rules.properties.is_empty())),
-        _ => Ok(operand.field(name, false)),
     }
 }

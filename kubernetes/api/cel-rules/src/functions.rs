@@ -9,8 +9,6 @@ mod strings;
 mod time;
 mod urls;
 
-use std::rc::Rc;
-
 use jiff::SignedDuration;
 
 use crate::budget::Budget;
@@ -125,7 +123,6 @@ fn basic<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>
         ("_>_", _) => order(std::cmp::Ordering::is_gt)?,
         ("_>=_", _) => order(std::cmp::Ordering::is_ge)?,
         ("!_", [Val::Bool(flag)]) => Ok(Val::Bool(!flag)),
-        ("_[_]", [value, key]) => index(value, key, budget),
         ("@in", [key, Val::Host(host)]) if host.map().is_some() => {
             return bool(host.map().into_iter().flatten().any(|(own, _)| own.equals(key)));
         }
@@ -176,15 +173,8 @@ fn some<'a>(value: &Val<'a>, budget: &Budget) -> Result<'a> {
     Val::some(value.copy(budget)?).checked(budget)
 }
 
-/// Implements `value[?key]`.
-pub fn optional_index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
-    Ok(Val::Optional(find(value, key, budget)?.map(Rc::new)))
-}
-
-fn index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
-    if let Val::Optional(_) = value {
-        return optional_index(value, key, budget);
-    }
+/// Implements `value[key]`.
+pub fn index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
     if let Some(found) = find(value, key, budget)? {
         return Ok(found);
     }
@@ -193,10 +183,9 @@ fn index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
     Err(Failure::new(format!("{reason}: {}", to_cel_string(key))))
 }
 
-/// Looks up an index or a key, also through an optional.
-fn find<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> std::result::Result<Option<Val<'a>>, Failure> {
+/// Looks up an index or a key.
+pub fn find<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> std::result::Result<Option<Val<'a>>, Failure> {
     let at = match (value, key) {
-        (Val::Optional(Some(inner)), _) => return find(inner, key, budget),
         _ if !value.is_list() => return value.lookup(key, budget),
         (_, Val::Int(at)) => *at,
         (_, Val::Uint(at)) => i64::try_from(*at).unwrap_or(i64::MAX),

@@ -136,6 +136,58 @@ fn an_alternative_is_evaluated_only_if_it_is_needed() {
 }
 
 #[test]
+fn only_an_optional_has_an_alternative() {
+    check(&[
+        ("self.name.orValue('x')", "failed: no such overload"),
+        ("self.name.or(optional.of('x'))", "failed: no such overload"),
+        ("self.?name.orValue('x').orValue('y')", "failed: no such overload"),
+    ]);
+}
+
+#[test]
+fn a_path_stays_optional_after_an_optional_step_or_root() {
+    check(&[
+        ("self.?labels.a.orValue('x')", r#""b""#),
+        ("self.?labels.none[0].d.orValue('x')", r#""x""#),
+        ("self[?'labels'].a.orValue('x')", r#""b""#),
+        ("self.?ports[1].orValue(0)", "443"),
+        ("self.?ports[2].or(self.ports[?0]).orValue(0)", "80"),
+        ("{'a': [{'b': 1}]}.?a[0].b.orValue(0)", "1"),
+        ("[has(self.?labels.a), has(self.?labels.b), has(self[?'none'].a.b)]", "[true,false,false]"),
+        ("[self.labels].first().a.orValue('x')", r#""b""#),
+        ("self.?none.or(self.?labels)['a'].orValue('x')", r#""b""#),
+        ("self.?labels.optMap(l, l).a.orValue('x')", r#""b""#),
+        ("cel.bind(l, self.?labels, l.a.orValue('x'))", r#""b""#),
+        ("[self.?labels, self.?none].map(l, l['a'].orValue('x'))", r#"["b","x"]"#),
+        ("[true, false].map(c, (c ? self.?labels : optional.none()).a.orValue('x'))", r#"["b","x"]"#),
+    ]);
+}
+
+#[test]
+fn an_index_is_not_evaluated_after_an_absent_step() {
+    check(&[
+        ("self.?other[self.none].orValue(1)", "1"),
+        ("self.?labels[self.none].orValue(1)", "failed: no such key: none"),
+    ]);
+}
+
+#[test]
+fn a_path_does_not_look_into_an_optional_that_it_finds_on_its_way() {
+    check(&[
+        ("{'l': self.?labels}.l.a", "failed: no such key: a"),
+        ("{'l': self.?none}.l.a", "failed: no such key: a"),
+        ("[self.?labels][0]['a']", "failed: no such key: a"),
+        ("(true ? [self.?labels][0] : self.?labels).a", "failed: no such key: a"),
+        ("has({'l': self.?labels}.l.a)", "false"),
+        ("{'l': self.?labels}.l.?a.hasValue()", "false"),
+        ("{'l': self.?labels}.?l.a.hasValue()", "false"),
+        ("{'l': self.?labels}.l[?'a'].hasValue()", "false"),
+        ("{'l': self.?labels}.l.value().a", r#""b""#),
+        ("{'l': self.?name}.l.orValue('x')", r#""web-1""#),
+    ]);
+}
+
+#[test]
 fn lists_have_optional_items() {
     check(&[
         ("[self.ports.first().value(), self.ports.last().value()]", "[80,443]"),

@@ -57,6 +57,12 @@ const ROWS: &[(&str, &str)] = &[
         "compilation failed: ERROR: <input>:1:3: found no matching overload for '_<_' applied to '(int, string)'",
     ),
     ("1 in 2", "compilation failed: ERROR: <input>:1:3: found no matching overload for '@in' applied to '(int, int)'"),
+    ("{'n': object.?n}.?n", "must evaluate to bool but got optional_type(optional_type(dyn))"),
+    ("optional.of({'n': 1}).?n", "must evaluate to bool but got optional_type(int)"),
+    (
+        "optional.of(object.?a).b",
+        "compilation failed: ERROR: <input>:1:23: type 'optional_type(dyn)' does not support field selection",
+    ),
     ("object.?a.orValue(1)", "must evaluate to bool but got dyn"),
     ("object.?a.orValue(true)", "must evaluate to bool but got dyn"),
     (

@@ -62,7 +62,7 @@ pub fn charge(name: &str, args: &[Val<'_>], budget: &Budget) -> Result<(), Failu
         "flatten" => a.saturating_mul(count(1).unwrap_or(1)).saturating_add(NEW_LIST),
         "distinct" | "sort" => sort(a, first.item(0, budget)?.as_deref()),
         // These only count or pass on their arguments.
-        "size" | "dyn" | "type" | "orValue" | "optional.of" | "optional.ofNonZeroValue" | "@in" | "_[_]" => 1,
+        "size" | "dyn" | "type" | "orValue" | "optional.of" | "optional.ofNonZeroValue" | "@in" => 1,
         "getQuery" => budget.allocate(QUERY_BYTES_PER_BYTE * first.text_bytes()).map(|()| 1)?,
         // Upstream charges nothing more for parsing a string.
         _ => budget.visit(args.iter().map(Val::text_bytes).sum::<usize>() / 2).map(|()| 1)?,

@@ -67,7 +67,8 @@ pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<
         ("flatten", [Val::Int(..0)]) => Err(Failure::new("level must be non-negative")),
         ("first" | "last", []) => {
             let at = if name == "first" { 0 } else { list.len()?.saturating_sub(1) };
-            super::optional_index(list, &Val::Uint(at as u64), budget).and_then(|item| item.checked(budget))
+            super::find(list, &Val::Uint(at as u64), budget)
+                .and_then(|item| Val::Optional(item.map(Rc::new)).checked(budget))
         }
         ("unwrapOpt" | "optional.unwrap", []) => items().and_then(|items| unwrap_optionals(&items, budget)),
         ("flatten", [] | [Val::Int(_)]) => {
