@@ -78,7 +78,7 @@ impl Expected {
                 outcome if self.allows(&result.name, Some(outcome)) => true,
                 // A subtest fails its parents too, and is judged by itself.
                 Outcome::Failed => has_failed_subtest(result),
-                Outcome::Skipped => false,
+                Outcome::Skipped | Outcome::Unfinished => false,
             };
             if !is_expected {
                 surprises.push(format!("{} {}", result.name, result.outcome.word()));
@@ -101,6 +101,7 @@ impl Expected {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::suites::results::parse;
     use Outcome::{Failed, Passed, Skipped};
 
     fn expected(lines: &str) -> Expected {
@@ -117,6 +118,18 @@ mod tests {
         assert_eq!(list.surprises(&results(&[("p/TestA", Failed), ("p/TestA/x", Failed)])), [""; 0]);
         let both = results(&[("p/TestA", Failed), ("p/TestA/x", Failed), ("p/TestA/xy", Failed)]);
         assert_eq!(list.surprises(&both), ["p/TestA/xy failed"]);
+    }
+
+    #[test]
+    fn a_listed_failure_does_not_excuse_a_test_that_did_not_finish() {
+        let subtest = "--- FAIL: TestA/x (0s)\n";
+        let both = format!("--- FAIL: TestA (0s)\n{subtest}");
+        for list in ["failed\tp/TestA/x\twhy", "failed\tp/TestA\twhy"].map(expected) {
+            assert_eq!(list.surprises(&parse("p", "TestA", &both, 1)), [""; 0]);
+            for (log, status) in [(subtest, 1), (subtest, 137), (both.as_str(), 2)] {
+                assert_eq!(list.surprises(&parse("p", "TestA", log, status)), ["p/TestA did not finish"]);
+            }
+        }
     }
 
     #[test]

@@ -89,10 +89,29 @@ fn run_suite(suite: &str, options: &Options) -> Result<Vec<String>> {
     let (excluded, tests): (Vec<Test>, Vec<Test>) = tests.into_iter().partition(|test| expected.excludes(&test.name()));
     ensure!(!tests.is_empty(), "no test is selected");
 
-    let results = run_tests(&tests, &expected, options)?;
+    // Nothing says which programs a suite must have, so the reader has to see which it had.
+    let mut programs: Vec<&str> = tests.iter().map(Test::program).collect();
+    programs.dedup();
+
+    let mut results = Vec::new();
+    let mut to_run = Vec::new();
+    let mut repeated = 0;
+    for test in &tests {
+        match options.resumes.then(|| test.logged_results()).flatten() {
+            Some(earlier) if expected.surprises(&earlier).is_empty() => results.extend(earlier),
+            earlier => {
+                repeated += usize::from(earlier.is_some());
+                to_run.push(test);
+            }
+        }
+    }
+    results.extend(run_tests(&to_run, &expected, options)?);
+    results.sort_by(|first, second| first.name.cmp(&second.name));
+
     let is_top_level = |result: &&TestResult| result.name.matches('/').count() == 1;
     let count = |outcome| results.iter().filter(is_top_level).filter(|result| result.outcome == outcome).count();
-    let [passed, failed, skipped] = [Outcome::Passed, Outcome::Failed, Outcome::Skipped].map(count);
+    let [passed, skipped] = [Outcome::Passed, Outcome::Skipped].map(count);
+    let failed = count(Outcome::Failed) + count(Outcome::Unfinished);
     let subtests = results.iter().filter(|result| !is_top_level(result));
     let passed_subtests = subtests.clone().filter(|result| result.outcome == Outcome::Passed).count();
     println!(
@@ -100,6 +119,11 @@ fn run_suite(suite: &str, options: &Options) -> Result<Vec<String>> {
         excluded.len(),
         subtests.count()
     );
+    println!("{suite}: the programs were {}", programs.join(", "));
+    if options.resumes {
+        let reused = tests.len() - to_run.len();
+        println!("{suite}: {reused} tests reused from earlier logs, {repeated} repeated after an unexpected result");
+    }
     let mut surprises = expected.surprises(&results);
     if options.filter.is_empty() {
         surprises.extend(expected.unused(&results));
@@ -107,17 +131,13 @@ fn run_suite(suite: &str, options: &Options) -> Result<Vec<String>> {
     Ok(surprises)
 }
 
-fn run_tests(tests: &[Test], expected: &Expected, options: &Options) -> Result<Vec<TestResult>> {
+fn run_tests(tests: &[&Test], expected: &Expected, options: &Options) -> Result<Vec<TestResult>> {
     let queue = Mutex::new(tests.iter());
     let next = || queue.lock().expect("no thread panics with the queue").next();
     let work = || -> Result<Vec<TestResult>> {
         let mut all = Vec::new();
         while let Some(test) = next() {
-            let earlier = options.resumes.then(|| test.logged_results()).flatten();
-            match earlier.filter(|results| expected.surprises(results).is_empty()) {
-                Some(results) => all.extend(results),
-                None => all.extend(test.run(&expected.exclusions(), options)?),
-            }
+            all.extend(test.run(&expected.exclusions(), options)?);
         }
         Ok(all)
     };
@@ -125,7 +145,5 @@ fn run_tests(tests: &[Test], expected: &Expected, options: &Options) -> Result<V
         let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
         workers.into_iter().map(|worker| worker.join().expect("a worker does not panic")).collect()
     });
-    let mut results: Vec<TestResult> = parts?.into_iter().flatten().collect();
-    results.sort_by(|first, second| first.name.cmp(&second.name));
-    Ok(results)
+    Ok(parts?.into_iter().flatten().collect())
 }

@@ -19,7 +19,7 @@ Options:
   --jobs N        how many tests run at once [default: 2]
   --timeout N     the seconds after which a test is ended [default: 1200]
   --logs DIR      where the output of each test is kept [default: suites below the build directory]
-  --resume        does not repeat the tests whose log has the expected results
+  --resume        does not repeat the tests whose log is of the same programs and has the expected results
 ";
 
 #[derive(Debug)]

@@ -3,13 +3,14 @@
 use std::{
     fs::{self, File},
     io::Write as _,
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
     process::{self, Command, Stdio},
     sync::atomic::{AtomicUsize, Ordering},
     time::Instant,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::{
     Options,
@@ -26,6 +27,8 @@ pub struct Test {
     function: String,
     command: Program,
     log: PathBuf,
+    /// The first line of the log, which tells the builds of the programs apart.
+    heading: String,
 }
 
 #[derive(Clone)]
@@ -43,13 +46,21 @@ impl Test {
         let logs = options.logs.join(suite).join(program);
         fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
         let listing = in_sandbox(&command, options, |command| command::output(command.arg("-test.list=^Test")))?;
+        let pintlectl = options.pintle.as_ref().map(|pintle| pintle.with_file_name("pintlectl"));
+        let heading =
+            heading([&command.executable].into_iter().chain(&options.rudder).chain(&options.pintle).chain(&pintlectl));
         let test = |function: &str| Test {
             program: program.to_owned(),
             function: function.to_owned(),
             command: command.clone(),
             log: logs.join(format!("{function}.log")),
+            heading: heading.clone(),
         };
-        Ok(listing.lines().filter(|line| line.starts_with("Test")).map(test).collect())
+        Ok(functions(program, &listing)?.into_iter().map(test).collect())
+    }
+
+    pub fn program(&self) -> &str {
+        &self.program
     }
 
     pub fn name(&self) -> String {
@@ -60,6 +71,7 @@ impl Test {
     pub fn run(&self, exclusions: &[&str], options: &Options) -> Result<Vec<TestResult>> {
         let began = Instant::now();
         let mut log = File::create(&self.log).with_context(|| format!("cannot create {}", self.log.display()))?;
+        log.write_all(self.heading.as_bytes())?;
         let status = in_sandbox(&self.command, options, |command| {
             command.env("EXCLUDED", exclusions.join("\n"));
             command.arg("-test.v").arg(format!("-test.run=^{}$", self.function));
@@ -72,13 +84,29 @@ impl Test {
         Ok(results)
     }
 
-    /// The test's own result, followed by its subtests'. None unless there is a complete log.
+    /// The test's own result, followed by its subtests'. None unless there is a complete log of the same programs.
     pub fn logged_results(&self) -> Option<Vec<TestResult>> {
         let bytes = fs::read(&self.log).ok()?;
         let log = String::from_utf8_lossy(&bytes);
-        let status = log.lines().next_back()?.strip_prefix(END_OF_LOG)?;
-        Some(results::parse(&self.program, &self.function, &log, status == "0"))
+        let output = log.strip_prefix(&self.heading)?;
+        let status = output.lines().next_back()?.strip_prefix(END_OF_LOG)?.parse().ok()?;
+        Some(results::parse(&self.program, &self.function, output, status))
     }
+}
+
+fn functions<'a>(program: &str, listing: &'a str) -> Result<Vec<&'a str>> {
+    let functions: Vec<&str> = listing.lines().filter(|line| line.starts_with("Test")).collect();
+    ensure!(!functions.is_empty(), "{program}.test lists no tests");
+    Ok(functions)
+}
+
+/// A line with the size of each file and the time of its last change.
+fn heading<'a>(programs: impl IntoIterator<Item = &'a PathBuf>) -> String {
+    let describe = |path: &PathBuf| {
+        let file = fs::metadata(path).ok()?;
+        Some(format!("{} ({} bytes, changed at {}.{:09})", path.display(), file.len(), file.mtime(), file.mtime_nsec()))
+    };
+    format!("Programs: {}\n", programs.into_iter().filter_map(describe).collect::<Vec<_>>().join(", "))
 }
 
 /// Gives `run` the command that starts `program` with only a loopback network, in a namespace of processes that ends
@@ -105,4 +133,35 @@ fn in_sandbox<T>(program: &Program, options: &Options, run: impl FnOnce(&mut Com
     let result = run(&mut command);
     command::remove_directory(&temporary)?;
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_without_tests_is_refused() {
+        assert_eq!(functions("p", "TestA\nok\n").unwrap(), ["TestA"]);
+        assert_eq!(functions("p", "\n").unwrap_err().to_string(), "p.test lists no tests");
+    }
+
+    #[test]
+    fn the_log_of_another_build_has_no_results() {
+        let directory = tempfile::tempdir().unwrap();
+        let executable = directory.path().join("p.test");
+        fs::write(&executable, "one build").unwrap();
+        let mut test = Test {
+            program: "p".to_owned(),
+            function: "TestA".to_owned(),
+            command: Program { executable: executable.clone(), adapter: None },
+            log: directory.path().join("TestA.log"),
+            heading: heading([&executable]),
+        };
+        fs::write(&test.log, format!("{}--- PASS: TestA (0s)\n{END_OF_LOG}0\n", test.heading)).unwrap();
+        assert!(test.logged_results().is_some());
+
+        fs::write(&executable, "another build").unwrap();
+        test.heading = heading([&executable]);
+        assert_eq!(test.logged_results(), None);
+    }
 }

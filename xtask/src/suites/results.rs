@@ -5,6 +5,8 @@ pub enum Outcome {
     Passed,
     Failed,
     Skipped,
+    /// The program crashed, timed out or failed outside the test, so results may be missing. No list can expect this.
+    Unfinished,
 }
 
 impl Outcome {
@@ -13,6 +15,7 @@ impl Outcome {
             Outcome::Passed => "passed",
             Outcome::Failed => "failed",
             Outcome::Skipped => "skipped",
+            Outcome::Unfinished => "did not finish",
         }
     }
 }
@@ -24,10 +27,9 @@ pub struct TestResult {
     pub outcome: Outcome,
 }
 
-/// The result of the test `function`, followed by those of its subtests. A test without a result has failed, and so has
-/// one whose program did not succeed.
-pub fn parse(program: &str, function: &str, log: &str, has_succeeded: bool) -> Vec<TestResult> {
-    let mut own = Outcome::Failed;
+/// The result of the test `function`, followed by those of its subtests. `status` is the program's exit status.
+pub fn parse(program: &str, function: &str, log: &str, status: i32) -> Vec<TestResult> {
+    let mut own = Outcome::Unfinished;
     let mut subtests = Vec::new();
     for (name, outcome) in log.lines().filter_map(parse_line) {
         if name == function {
@@ -36,7 +38,9 @@ pub fn parse(program: &str, function: &str, log: &str, has_succeeded: bool) -> V
             subtests.push(TestResult { name: format!("{program}/{name}"), outcome });
         }
     }
-    let outcome = if has_succeeded { own } else { Outcome::Failed };
+    // A panic of Go prints the line of a failed test too, but its status is 2.
+    let has_finished = status == 0 || (status == 1 && own == Outcome::Failed);
+    let outcome = if has_finished { own } else { Outcome::Unfinished };
     subtests.insert(0, TestResult { name: format!("{program}/{function}"), outcome });
     subtests
 }
@@ -61,8 +65,8 @@ pub fn is_below(name: &str, parent: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn outcomes(log: &str, has_succeeded: bool) -> Vec<String> {
-        let results = parse("p", "TestA", log, has_succeeded);
+    fn outcomes(log: &str, status: i32) -> Vec<String> {
+        let results = parse("p", "TestA", log, status);
         results.iter().map(|result| format!("{} {}", result.name, result.outcome.word())).collect()
     }
 
@@ -70,16 +74,16 @@ mod tests {
     fn subtests_follow_their_test() {
         let log =
             "=== RUN TestA\n--- FAIL: TestA (1.00s)\n    --- PASS: TestA/x_(y) (0.50s)\n    --- SKIP: TestA/z (0s)\n";
-        assert_eq!(outcomes(log, false), ["p/TestA failed", "p/TestA/x_(y) passed", "p/TestA/z skipped"]);
+        assert_eq!(outcomes(log, 1), ["p/TestA failed", "p/TestA/x_(y) passed", "p/TestA/z skipped"]);
     }
 
     #[test]
-    fn a_test_that_did_not_run_has_failed() {
-        assert_eq!(outcomes("--- PASS: TestAB (0s)\nPASS\n", true), ["p/TestA failed"]);
+    fn a_test_that_did_not_run_has_not_finished() {
+        assert_eq!(outcomes("--- PASS: TestAB (0s)\nPASS\n", 0), ["p/TestA did not finish"]);
     }
 
     #[test]
-    fn a_crash_after_the_test_is_a_failure() {
-        assert_eq!(outcomes("--- PASS: TestA (0s)\npanic: late\n", false), ["p/TestA failed"]);
+    fn a_crash_after_the_test_is_noticed() {
+        assert_eq!(outcomes("--- PASS: TestA (0s)\npanic: late\n", 2), ["p/TestA did not finish"]);
     }
 }
