@@ -24,6 +24,10 @@ func MustNewMember(t testutil.TB, config MemberConfig) *Member {
 	if t.Name() != "TestKVPutWithRequireLeader" && t.Name() != "TestWatchWithRequireLeader" {
 		m.TickMs = 50
 	}
+	// No ordinary election may pass for the handover, for which the test waits stopLimit and 2 s at most.
+	if t.Name() == "TestMoveLeader" {
+		m.ElectionTicks = 2 * int(stopLimit.Milliseconds()) / int(m.TickMs)
+	}
 	var flags flagList
 	flags.addUnlessZero("grpc-keepalive-min-time", config.GRPCKeepAliveMinTime)
 	flags.addUnlessZero("grpc-keepalive-interval", config.GRPCKeepAliveInterval)
@@ -49,23 +53,6 @@ func (m *Member) Launch() error {
 		m.Client, err = NewClientV3(m)
 	}
 	return err
-}
-
-func (m *Member) Close() {
-	if m.GRPCBridge != nil {
-		m.GRPCBridge.Close()
-		m.GRPCBridge = nil
-	}
-	if m.ServerClient != nil {
-		m.ServerClient.Close()
-	}
-	if m.Server != nil {
-		m.Server.HardStop()
-	}
-	for _, closeListener := range m.ServerClosers {
-		closeListener()
-	}
-	m.Closed = true
 }
 
 func (m *Member) Pause() { m.Server.setCut(everyPeer, true) }

@@ -35,6 +35,9 @@ const (
 // pollInterval is for what a process does not announce.
 const pollInterval = 5 * time.Millisecond
 
+// stopLimit is how long a member may take to hand the leadership over and exit.
+const stopLimit = 5 * time.Second
+
 var (
 	// processes has the running ones by their process ID.
 	processes    sync.Map
@@ -48,11 +51,12 @@ type Process struct {
 	*etcdserver.EtcdServer
 	Cfg config.ServerConfig
 
-	number  int32
-	command *exec.Cmd
-	id      atomic.Uint64
-	exited  chan struct{}
-	links   links
+	number      int32
+	command     *exec.Cmd
+	id          atomic.Uint64
+	isSignalled atomic.Bool
+	exited      chan struct{}
+	links       links
 }
 
 func newProcess(config config.ServerConfig) *Process {
@@ -74,6 +78,7 @@ func (p *Process) start(flags []string) error {
 	var lastLine string
 	opened := make(chan struct{})
 	go func() {
+		var isOpen, isRemoved bool
 		for lines := bufio.NewScanner(log); lines.Scan(); {
 			lastLine = lines.Text()
 			p.Cfg.Logger.Info(lastLine)
@@ -83,10 +88,15 @@ func (p *Process) start(flags []string) error {
 			}
 			// It is the first line after the checks that refuse a start.
 			if strings.Contains(lastLine, "abled backend quota") {
+				isOpen = true
 				close(opened)
 			}
+			isRemoved = isRemoved || strings.Contains(lastLine, "data-dir used by this member must be removed")
 		}
-		p.command.Wait()
+		// Most tests would pass without one of their followers. A crash of etcd's server ends the test program too.
+		if err := p.command.Wait(); isOpen && !p.isSignalled.Load() && (err != nil || !isRemoved) {
+			panic(fmt.Sprintf("the member %s has ended by itself (%v): %s", p.Cfg.Name, p.command.ProcessState, lastLine))
+		}
 		processes.Delete(p.command.Process.Pid)
 		close(p.exited)
 	}()
@@ -129,28 +139,20 @@ func (p *Process) ask(method, path string) string {
 	return string(body)
 }
 
+// status waits for an answer, so that a failure does not pass for a member without a leader. It is empty if the process
+// has exited. With authentication it would need a user, but no test asks then.
 func (p *Process) status() *pb.StatusResponse {
 	var status pb.StatusResponse
-	if (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(p.ask(http.MethodPost, "/v3/maintenance/status")), &status) != nil {
-		return nil
-	}
+	p.await(func() bool {
+		body := p.ask(http.MethodPost, "/v3/maintenance/status")
+		return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(body), &status) == nil
+	})
 	return &status
 }
 
 func (p *Process) MemberID() types.ID { return types.ID(p.id.Load()) }
 
-func (p *Process) Lead() uint64 {
-	if status := p.status(); status != nil {
-		return status.Leader
-	}
-	// With authentication, the status needs a user. The metrics do not.
-	for _, other := range processes.Range {
-		if other := other.(*Process); strings.Contains(other.ask(http.MethodGet, "/metrics"), "\netcd_server_is_leader 1") {
-			return uint64(other.MemberID())
-		}
-	}
-	return 0
-}
+func (p *Process) Lead() uint64 { return p.status().GetLeader() }
 
 func (p *Process) Leader() types.ID { return types.ID(p.Lead()) }
 
@@ -177,15 +179,18 @@ func (p *Process) StopNotify() <-chan struct{} { return p.exited }
 
 func (p *Process) HardStop() { p.end(syscall.SIGKILL) }
 
-// Stop hands the leadership over, as etcd's does.
-func (p *Process) Stop() { p.end(syscall.SIGTERM) }
-
+// TryTransferLeadershipOnShutdown stops the member, because nothing else makes a process choose a successor.
 func (p *Process) TryTransferLeadershipOnShutdown() error {
-	p.Stop()
+	began := time.Now()
+	p.end(syscall.SIGTERM)
+	if took := time.Since(began); !p.command.ProcessState.Success() || took > stopLimit {
+		return fmt.Errorf("the member has ended after %v with %v", took, p.command.ProcessState)
+	}
 	return nil
 }
 
 func (p *Process) end(signal syscall.Signal) {
+	p.isSignalled.Store(true)
 	if p.command.Process != nil {
 		p.command.Process.Signal(signal)
 	}

@@ -2,6 +2,7 @@ package failpoint
 
 import (
 	"context"
+	"fmt"
 	"math/rand"
 	"testing"
 	"time"
@@ -18,7 +19,7 @@ import (
 func (f goPanicFailpoint) Inject(ctx context.Context, t *testing.T, lg *zap.Logger, clus *e2e.EtcdProcessCluster, began time.Time, ids identity.Provider) (reports []report.ClientReport, err error) {
 	member := f.pickMember(t, clus)
 	// A trigger gives up after a second, which may be too soon for the revision that it needs.
-	for f.trigger != nil {
+	for f.trigger != nil && member.IsRunning() {
 		attempt, err := f.trigger.Trigger(ctx, t, member, clus, began, ids)
 		reports = append(reports, attempt...)
 		if err == nil {
@@ -28,9 +29,15 @@ func (f goPanicFailpoint) Inject(ctx context.Context, t *testing.T, lg *zap.Logg
 			return reports, err
 		}
 	}
+	if !member.IsRunning() {
+		return reports, fmt.Errorf("the member %s has ended before it was killed", member.Config().Name)
+	}
 	_, err = KillFailpoint.Inject(ctx, t, lg, &e2e.EtcdProcessCluster{Procs: []e2e.EtcdProcess{member}}, began, ids)
 	return reports, err
 }
+
+// connectionError excuses no lost connection of a trigger, because no failpoint makes the member panic.
+func connectionError(error) bool { return false }
 
 // Inject stops the whole member for as long as the failpoint would sleep.
 func (f gofailSleepAndDeactivate) Inject(_ context.Context, _ *testing.T, _ *zap.Logger, clus *e2e.EtcdProcessCluster, _ time.Time, _ identity.Provider) ([]report.ClientReport, error) {
