@@ -1,8 +1,9 @@
 //! The event recorder. It counts repeated events, rate-limits them for each object, and never blocks its caller.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    num::NonZeroUsize,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -16,6 +17,7 @@ use api_types::{
     meta::ObjectMeta,
 };
 use http::Method;
+use lru::LruCache;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::OffsetDateTime;
@@ -36,7 +38,7 @@ const SIMILAR_WITHIN: Duration = Duration::from_secs(600);
 const BURST: f64 = 25.0;
 const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 /// The size of the correlator's caches.
-const CACHE_SIZE: usize = 4096;
+const CACHE_SIZE: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -71,9 +73,9 @@ impl EventRecorder {
             client,
             component: component.into(),
             host: host.into(),
-            written: HashMap::new(),
-            similar: HashMap::new(),
-            buckets: HashMap::new(),
+            written: LruCache::sparse(CACHE_SIZE),
+            similar: LruCache::sparse(CACHE_SIZE),
+            buckets: LruCache::sparse(CACHE_SIZE),
         };
         host::task::spawn(writer.run(receiver));
         Self { component: component.into(), host: host.into(), sender, dropped: Arc::default() }
@@ -136,11 +138,11 @@ struct Writer {
     component: String,
     host: String,
     /// The name and count of the stored Event for each series of equal events.
-    written: HashMap<String, (String, i64)>,
+    written: LruCache<String, (String, i64)>,
     /// The hashes of similar events' messages, and the time of the last one. A message can have any length.
-    similar: HashMap<String, (HashSet<u64>, Instant)>,
+    similar: LruCache<String, (HashSet<u64>, Instant)>,
     /// The remaining tokens of each object, and when they were counted.
-    buckets: HashMap<String, (f64, Instant)>,
+    buckets: LruCache<String, (f64, Instant)>,
 }
 
 impl Writer {
@@ -194,10 +196,7 @@ impl Writer {
         let path = EVENTS.path(namespace, "");
         let written =
             with_retries(|| self.client.request_bytes(Method::POST, &path, Some(object.to_json_bytes()))).await;
-        if self.written.len() >= CACHE_SIZE {
-            self.written.clear();
-        }
-        self.written.insert(key, (name, 1));
+        self.written.put(key, (name, 1));
         match written {
             // A terminating namespace accepts no new events. An existing one is from an attempt without a response.
             Err(error) if error.is_namespace_terminating() || error.is_already_exists() => Ok(()),
@@ -207,8 +206,7 @@ impl Writer {
 
     fn passes_spam_filter(&mut self, about: &str) -> bool {
         let now = Instant::now();
-        make_room(&mut self.buckets);
-        let (left, last) = self.buckets.entry(about.to_owned()).or_insert((BURST, now));
+        let (left, last) = self.buckets.get_or_insert_mut(about.to_owned(), || (BURST, now));
         *left = (*left + now.duration_since(*last).as_secs_f64() / REFILL_INTERVAL.as_secs_f64()).min(BURST);
         *last = now;
         let passes = *left >= 1.0;
@@ -221,8 +219,7 @@ impl Writer {
     /// Returns the key of the series that the event belongs to, and the series' message.
     fn aggregate(&mut self, similar_key: String, event: &Event) -> (String, String) {
         let now = Instant::now();
-        make_room(&mut self.similar);
-        let (messages, last) = self.similar.entry(similar_key.clone()).or_insert_with(|| (HashSet::new(), now));
+        let (messages, last) = self.similar.get_or_insert_mut(similar_key.clone(), || (HashSet::new(), now));
         if now.duration_since(*last) > SIMILAR_WITHIN {
             messages.clear();
         }
@@ -255,29 +252,27 @@ async fn with_retries<T, F: Future<Output = Result<T, Error>>>(request: impl Fn(
     request().await
 }
 
-/// Drops the half of a full cache that was used longest ago.
-fn make_room<T>(cache: &mut HashMap<String, (T, Instant)>) {
-    if cache.len() >= CACHE_SIZE {
-        let mut times: Vec<Instant> = cache.values().map(|(_, last)| *last).collect();
-        let median = *times.select_nth_unstable(cache.len() / 2).1;
-        cache.retain(|_, (_, last)| *last > median);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::client::tests::recorder;
 
-    #[test]
-    fn a_cache_of_young_entries_is_bounded_and_keeps_the_newest() {
-        let mut cache = HashMap::new();
-        let start = Instant::now();
-        for number in 0..3 * CACHE_SIZE {
-            make_room(&mut cache);
-            cache.insert(number.to_string(), ((), start + Duration::from_micros(number as u64)));
-            assert!(cache.len() <= CACHE_SIZE && cache.contains_key(&number.saturating_sub(1000).to_string()));
+    #[tokio::test(start_paused = true)]
+    async fn a_series_goes_on_while_other_objects_pass_through_the_caches() {
+        let (client, mut requests) = recorder();
+        let recorder = EventRecorder::new(client, "kubelet", "n1");
+        let mut count_of = async |name: &str| {
+            recorder.event(&json!({"metadata": {"name": name}}), Kind::Normal, "Pulled", "");
+            requests.recv().await.unwrap().2["count"].clone()
+        };
+        for round in 1..=5 {
+            assert_eq!(count_of("kept").await, round);
+            for other in 0..1000 {
+                assert_eq!(count_of(&format!("{round}-{other}")).await, 1);
+            }
         }
+        assert_eq!(count_of("kept").await, 6);
+        assert_eq!(count_of("1-0").await, 1, "the oldest series is forgotten");
     }
 
     #[tokio::test(start_paused = true)]
