@@ -169,6 +169,8 @@ async fn the_ports_of_the_ingress_are_opened(machine: &Machine, client: &Client)
     let ingress = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"rules": [rule]}});
     client.create(&INGRESSES, &ingress).await.unwrap();
     until("the proxy listens", async || machine.must("ss -Hltnp 'sport = 80'").contains("rudder-ingress")).await;
+    let nice_values = machine.must("grep -hs '(rudder-ingress)' /proc/[0-9]*/task/*/stat | cut -d' ' -f19 | sort -u");
+    assert!(nice_values.trim().parse::<u8>().is_ok(), "the proxy has the server's priority: {nice_values}");
     machine.must("nft 'table inet wall { chain input { type filter hook input priority 0; tcp dport 80 drop; }; }'");
     machine.must(&finds(machine, "rudder doctor", WARNING, "firewall", "visitors of the Ingress (80/tcp)"));
     is_healthy(machine, "rudder doctor");

@@ -74,6 +74,8 @@ pub(crate) fn feed_command() -> io::Result<String> {
 /// # Safety
 /// It forks, so the process must have one thread.
 pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode {
+    // Outside clients decide how much CPU time the proxy takes, so it must not run before its backends.
+    host::process::restore_priority();
     // SAFETY: the caller guarantees that there is one thread, and nothing in this process owns a descriptor yet.
     let served = unsafe { privileges::detach(c"rudder-ingress") }.and_then(|()| {
         // This runtime only accepts connections, also while the main thread loads an update. The workers serve them.
