@@ -132,7 +132,7 @@ impl World {
         for (index, host) in self.hosts.iter().enumerate().take(WORKER) {
             if host.process != Process::Off {
                 steps.push(Step::Stop(index));
-            } else if host.disk.server.is_some() || host.unmounted.is_some() {
+            } else if host.disk.server.is_some() || host.unmounted.is_some() && host.has_pod_network {
                 // Any other machine would create a cluster with keys of its own.
                 steps.push(Step::Start(index));
             }

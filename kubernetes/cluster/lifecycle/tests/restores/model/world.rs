@@ -97,6 +97,8 @@ pub struct Host {
     pub disk: Disk,
     pub unmounted: Option<Disk>,
     pub process: Process,
+    /// A node has run here. Its traces are outside the data directory.
+    pub has_pod_network: bool,
 }
 
 /// A moment that can be restored.
@@ -259,7 +261,7 @@ impl World {
     }
 
     pub fn observe(&self, host: usize) -> disk::Disk {
-        let Host { disk, unmounted, .. } = &self.hosts[host];
+        let Host { disk, has_pod_network, .. } = &self.hosts[host];
         let record = |server: Server| Record {
             stage: match server.stage {
                 Stage::Member => disk::Stage::Member,
@@ -278,7 +280,7 @@ impl World {
             role: disk.server.map(record).map_or(other_role, Role::Server),
             store: disk.store.map(|_| StoreFiles { member: None }),
             is_restoring: disk.is_restoring,
-            has_pod_network: unmounted.is_some(),
+            has_pod_network: *has_pod_network,
             ..disk::Disk::default()
         }
     }
@@ -321,14 +323,15 @@ impl World {
     }
 
     pub fn unmount(&mut self, host: usize) {
-        self.hosts[host] = Host { unmounted: Some(self.hosts[host].disk), ..Host::default() };
+        let Host { disk, has_pod_network, .. } = self.hosts[host];
+        self.hosts[host] = Host { unmounted: Some(disk), has_pod_network, ..Host::default() };
     }
 
     /// What was put into the empty data directory meanwhile is hidden below the disk.
     pub fn mount(&mut self, host: usize) {
         let mut disk = self.hosts[host].unmounted.expect("it is unmounted");
         disk.set_aside |= self.hosts[host].disk.writes();
-        self.hosts[host] = Host { disk, ..Host::default() };
+        self.hosts[host] = Host { disk, has_pod_network: self.hosts[host].has_pod_network, ..Host::default() };
     }
 
     pub fn lose_disk(&mut self, host: usize) {
@@ -352,7 +355,10 @@ impl World {
             if starting == 0 {
                 break;
             }
-            each(starting).for_each(|host| self.hosts[host].process = Process::Listening);
+            for host in each(starting) {
+                self.hosts[host].process = Process::Listening;
+                self.hosts[host].has_pod_network = true;
+            }
         }
         for host in 0..WORKER {
             if self.serves(host) {
