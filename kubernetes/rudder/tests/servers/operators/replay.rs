@@ -26,6 +26,8 @@ use crate::backups::{backed_up, s3_mock};
 const EVENTS: u8 = 3;
 /// Longer than a server takes to look for its successors.
 const CHECK_TIME: Duration = Duration::from_secs(7);
+/// Longer than a server takes to write its backup and upload it.
+const UPLOAD_TIME: Duration = Duration::from_secs(22);
 /// How long a server without a majority gets to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -50,11 +52,23 @@ pub async fn run(lab: Lab, world: World, steps: &[Step]) {
         let before = replay.world.clone();
         let expected = replay.world.take(*step);
         println!("{step:?}: {}", expected.as_ref().map_or_else(ToString::to_string, |()| "done".into()));
+        await_last_uploads(*step, &before).await;
         if let Some((succeeded, printed)) = replay.perform(*step, &before).await {
             assert_eq!(succeeded, expected.is_ok(), "{step:?}: {printed}");
         }
         replay.compare(&before).await;
         replay.save_backups().await;
+    }
+}
+
+/// A server without a majority still uploads the writes that it has, and a command that watches the bucket would see it
+/// grow. The model assumes that a minute passes between two steps, so that this is over.
+async fn await_last_uploads(step: Step, world: &World) {
+    let is_stranded = |host: usize| world.hosts[host].process != Process::Off && !world.serves(host);
+    let may_watch = matches!(step, Step::Restore(_) | Step::Promote(_)) && world.target == Target::Works;
+    if may_watch && (0..WORKER).any(is_stranded) {
+        // Such a server has no API that could report its uploads.
+        sleep(UPLOAD_TIME).await;
     }
 }
 
